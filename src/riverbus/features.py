@@ -71,6 +71,8 @@ PARTIAL_RULES = 15  # a change of a rule keeps the fields that it omits
 KEPT_KEYS = 15  # a full idempotency table refuses new keys instead of forgetting old keys
 CLOCK_STEPS = 15  # the log's time follows a correction of the majority's clocks at once
 SIGNED_IDS = 15  # resuming a private channel needs a signed ID, or an admission in the log
+HOOK_TAGS = 15  # a webhook event has the tag of its log entry, which makes its ID unique among all clusters
+INFO_CHANGES = 15  # replacing a presence member's info is no departure, and queues no webhook events
 
 # The same for operators. `riverbus upgrade`, doctor and the console show these, and upgrading.md has a row for each.
 NEW_FEATURES: tuple[tuple[int, str], ...] = (
@@ -80,4 +82,6 @@ NEW_FEATURES: tuple[tuple[int, str], ...] = (
     (KEPT_KEYS, "idempotency keys that last for their whole window"),
     (CLOCK_STEPS, "prompt clock corrections"),
     (SIGNED_IDS, "protection of the history of private channels"),
+    (HOOK_TAGS, "webhook IDs that are never reused"),
+    (INFO_CHANGES, "changes of user_info without webhook events"),
 )

@@ -34,7 +34,9 @@ class PresenceMember(NamedTuple):
 class PresenceUpdate(NamedTuple):
     """Members have joined or left at the node whose boot id is `origin` (core/state/presence.py).
 
-    Reply: a `MemberChange` for each member that was on no node before, or is on none now.
+    A member that is in both `gone` and `come` receives a new info, unless another node has the member too.
+
+    Reply: a `MemberChange` for each member that was on no node before, or is on none now, and two for each new info.
     """
 
     origin: U64
@@ -73,7 +75,10 @@ class WithdrawAccess(NamedTuple):
 
 
 class Hook(NamedTuple):
-    """An event for webhooks. `more` is a JSON object with its fields other than `name` and `channel`."""
+    """An event for webhooks. `more` is a JSON object with its fields other than `name` and `channel`.
+
+    In a shard's queue, the object is preceded by the event's tag, if it has one (core/state/hooks.py).
+    """
 
     name: Word
     channel: Name

@@ -342,7 +342,11 @@ class Browser(PusherJs):
             self.online = self.online | users if event["name"] == "online" else self.online - users
 
     def _join(self, socket: WebSocketClient) -> None:
-        data = msgspec.json.encode({"user_id": self.user, "user_info": {"name": self.user}}).decode()
+        info = {"name": self.user}
+        swarm = self.web_clients.world.swarm
+        if not swarm.has_upgrade and not swarm.has_small_presence:  # their checkers assume a constant info
+            info["socket"] = socket.session.socket_id  # changes with each connection, like a timestamp
+        data = msgspec.json.encode({"user_id": self.user, "user_info": info}).decode()
         self.subscribe(socket, ROOM, f":{data}", channel_data=data)
 
     def on_message(self, socket: WebSocketClient, message: dict[str, Any], data: Any) -> None:

@@ -2,9 +2,10 @@
 
 - E1: For each member, a client receives "added" and "removed" events in strict alternation.
 - E2: Soon after the faults end, each client lists exactly the users that have a subscribed client.
-- E3: A member that was disconnected for less than the grace period is not removed, even if nodes crash.
+- E3: A member that was disconnected for less than the grace period is not removed, even if nodes crash or the
+  member returns with a new info.
 - E4: A webhook receives every member change in log order, and every client event that was delivered. A repeated webhook
-  event has the same sequence number.
+  event has the same ID.
 
 Some runs use a small presence table that overflows, and regains free capacity after the faults end. Two more rules
 apply to those runs:
@@ -22,7 +23,7 @@ through its upstream node.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import chain, product
 from typing import TYPE_CHECKING, Any
@@ -84,7 +85,7 @@ class HookChecker:
                 self._say(f"{name} was {self._events[name]}, and is {event}")
 
     def _on_event(self, name: str, event: dict[str, Any]) -> None:
-        channel, number = event["channel"], int(name.partition("-")[2])
+        channel, number = event["channel"], int(name.split("-")[1])
         is_right = number > self._last.get(channel, 0)
         self._last[channel] = number
         match event["name"]:
@@ -187,15 +188,18 @@ class PresenceChecker:
         """True if a node may have been taken for dead, and others may have filled the room of its members."""
         return bool(self._table.ever_left_out) and boot in self._unreached_until
 
-    def on_update(self, shard: int, update: PresenceUpdate, changes: Iterable[MemberChange]) -> None:
+    def on_update(self, shard: int, update: PresenceUpdate, changes: Sequence[MemberChange]) -> None:
         if self._world.swarm.has_small_presence:
             self._table.on_update(shard, update)
         self.on_changes(changes)
 
-    def on_changes(self, changes: Iterable[MemberChange]) -> None:
+    def on_changes(self, changes: Sequence[MemberChange]) -> None:
         """Checks that no presence member is removed before its grace time is over (E3). Called once for each entry."""
         now = self._world.clock.now
+        new_infos = {change[:2] for change in changes if change.has_come and not change.hooks}
         for change in changes:
+            if change[:2] in new_infos and not change.hooks:
+                continue
             web_clients = [browser for browser in self.browsers if browser.user.encode() == change.member]
             for web_client in web_clients if not change.has_come else ():
                 seen_at = now if web_client.members is not None else web_client.left_at

@@ -14,6 +14,7 @@ from riverbus.messages.pusher import ClientEvent, Webhook
 from tests.core.fakes import FakeNode
 from tests.core.pusher import attending
 from tests.core.pusher.browser import APP, Browser, edge_of
+from tests.core.state.shard import fields_of
 
 
 def event(channel: str, name: str = "client-typing", data: bytes = b'{"who":"ann"}') -> ClientEvent:
@@ -135,7 +136,7 @@ def two_pages(node: FakeNode, channel: str) -> tuple[Browser, Browser]:
 
 def queued(node: FakeNode) -> list[str]:
     hooks = [hook for machine in node.machines for _, hook in machine.keyspace.tables.hooks.waiting]
-    return [hook.more.decode() for hook in hooks if hook.name == "client_event"]
+    return [fields_of(hook).decode() for hook in hooks if hook.name == "client_event"]
 
 
 def test_the_others_hear_of_an_event_once_the_log_has_its_webhook(make_node) -> None:

@@ -9,6 +9,7 @@ from riverbus import limits
 from riverbus.core.pusher.counts import COUNT
 from riverbus.messages.pusher import Join, Quit, Webhook
 from tests.core.pusher.attending import APP, Page, edge_of
+from tests.core.state.shard import fields_of
 
 COUNTED = msgspec.structs.replace(APP, has_counts=True)
 
@@ -89,7 +90,9 @@ def test_the_leader_tells_webhooks_of_new_counts_also_when_it_has_no_page(make_n
                 each.advance(1.0)
         node.settle()
         return [
-            (hook.channel, hook.more) for machine in node.machines for _, hook in machine.keyspace.tables.hooks.waiting
+            (hook.channel, fields_of(hook))
+            for machine in node.machines
+            for _, hook in machine.keyspace.tables.hooks.waiting
         ]
 
     counts = [(b"1:chat", b'{"subscription_count":%d}' % count) for count in (2, 1, 0)]

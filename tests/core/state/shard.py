@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from riverbus.commands import Pairs, XAdd
+from riverbus.commands import Hook, Pairs, XAdd
 from riverbus.commands.fields import encode_fields
 from riverbus.core.model.levels import LEVEL
 from riverbus.core.model.rules import SHARED, UNLIMITED, ChannelRule, Rules
@@ -60,6 +60,11 @@ def limit_table(monkeypatch, table: str, rows: int) -> None:
     """Leaves a table no part of the shard's memory, so that it is full with so many rows."""
     monkeypatch.setattr(f"riverbus.limits.{table}_MIN", rows)
     monkeypatch.setattr(f"riverbus.limits.{table}_PART", UNLIMITED + 1)
+
+
+def fields_of(hook: Hook) -> bytes:
+    """Returns the JSON object of a queued webhook event, without the event's tag."""
+    return hook.more[hook.more.index(b"{") :]
 
 
 def machine_at(level: int, rules: Rules) -> StateMachine:

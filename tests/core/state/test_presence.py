@@ -11,13 +11,14 @@ from hypothesis import strategies as st
 from riverbus import limits
 from riverbus.commands import MEMBERS, OCCUPANCY, Hook, HooksSent, PresenceMember, PresenceUpdate, QueueHooks
 from riverbus.commands.bounds import STORED_NAME_BYTES_MAX
+from riverbus.core.model.levels import INFO_CHANGES
 from riverbus.core.model.presence import MemberChange
 from riverbus.core.model.rules import Rules
 from riverbus.core.state.entries import DamagedEntry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import Restore
 from tests.core.state.batches import decode_command, encode_command
-from tests.core.state.shard import Shard, limit_table
+from tests.core.state.shard import Shard, fields_of, limit_table
 
 ANN, BOB = PresenceMember(b"c", b"ann", b"1"), PresenceMember(b"c", b"bob", b"2")
 
@@ -62,13 +63,24 @@ def test_a_full_shard_takes_no_more_until_somebody_goes(monkeypatch: pytest.Monk
     ]
 
 
+@pytest.mark.parametrize("level", [INFO_CHANGES - 1, INFO_CHANGES])
+def test_a_new_info_is_no_departure_from_its_level_on(level: int) -> None:
+    shard, ann = Shard(level=level), ANN._replace(hooks=OCCUPANCY | MEMBERS)
+    shard.do(come(1, ann, BOB))
+    changes = told(shard, PresenceUpdate(1, (ann._replace(info=b"new"),), (ANN[:2], BOB[:2])))
+    assert [change[1:4] for change in changes] == [(b"ann", b"1", False), (b"bob", b"2", False), (b"ann", b"new", True)]
+    names = [hook.name for _, hook in shard.machine.keyspace.tables.hooks.after(3)]
+    old = ["member_removed", "member_removed", "channel_vacated", "channel_occupied", "member_added"]
+    assert names == (["member_removed"] if level == INFO_CHANGES else old)
+
+
 def test_the_hooks_that_an_app_wants_are_queued_with_the_change_itself(shard: Shard) -> None:
     nobody = PresenceMember(b"d", b"", hooks=OCCUPANCY | MEMBERS)
     shard.do(come(1, ANN._replace(hooks=OCCUPANCY | MEMBERS), BOB, nobody))
     shard.do(come(2, ANN, PresenceMember(b"e", b"cleo")))
     shard.do(go(1, ANN, BOB, nobody))
     shard.do(go(2, ANN))
-    hooks = [(hook.name, hook.channel, hook.more) for _, hook in shard.machine.keyspace.tables.hooks.waiting]
+    hooks = [(hook.name, hook.channel, fields_of(hook)) for _, hook in shard.machine.keyspace.tables.hooks.waiting]
     ann, bob = b'{"user_id":"ann"}', b'{"user_id":"bob"}'
     assert hooks == [
         ("channel_occupied", b"c", b"{}"),

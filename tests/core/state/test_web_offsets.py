@@ -27,7 +27,7 @@ from riverbus.core.model.rules import Rules
 from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.restore import Restore
 from riverbus.limits import WEB_AWAY_MS, WEB_SOCKETS_MAX
-from tests.core.state.shard import Shard, limit_table
+from tests.core.state.shard import Shard, fields_of, limit_table
 
 
 def opened(shard: Shard, page: bytes, socket: bytes, origin: int = 1, mark: tuple[int, ...] = (9, 9)) -> WebOffset:
@@ -121,7 +121,7 @@ def test_a_new_number_of_subscribers_is_a_hook_and_so_is_none_when_the_last_page
         shard.do(CountSubscribers(((b"c", count), (b"d", count))))
     shard.do(PresenceUpdate(1, gone=((b"c", b""), (b"d", b""))))
     assert shard.do(CountSubscribers(((b"c", 1),))) == 0
-    assert [(hook.name, hook.channel, hook.more) for _, hook in shard.machine.keyspace.tables.hooks.waiting] == [
+    assert [(hook.name, hook.channel, fields_of(hook)) for _, hook in shard.machine.keyspace.tables.hooks.waiting] == [
         ("subscription_count", b"c", b'{"subscription_count":%d}' % count) for count in (3, 0, 5, 0)
     ]
 

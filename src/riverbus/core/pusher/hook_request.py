@@ -45,7 +45,7 @@ def signed_request(app: App, events: Events, time_ms: int, tries: int) -> tuple[
         "Content-Type": "application/json",
         "X-Pusher-Key": app.key,
         "X-Pusher-Signature": hmac.new(secret.encode(), body, sha256).hexdigest(),
-        "X-Riverbus-Hook": ",".join([f"{shard}-{number}" for shard, some in events.items() for number, _ in some]),
+        "X-Riverbus-Hook": _ids_of(events),
     }
     return headers, body
 
@@ -70,6 +70,16 @@ def log_request(
     debug.offer(app.id, WEBHOOK, what, subjects, details, encoded)
 
 
+def _ids_of(events: Events) -> str:
+    """Lists each event's ID: `SHARD-NUMBER-TAG`, or `SHARD-NUMBER` if the event was queued without a tag."""
+    ids = []
+    for shard, some in events.items():
+        for number, (_, _, more) in some:
+            tag = more.partition(b"{")[0]
+            ids.append(b"%d-%d-%b" % (shard, number, tag) if tag else b"%d-%d" % (shard, number))
+    return b",".join(ids).decode()
+
+
 def _json_of(app: App, events: Events) -> bytes:
     prefix_length, encoded = len(app.prefix), []
     for some in events.values():
@@ -78,5 +88,6 @@ def _json_of(app: App, events: Events) -> bytes:
             event = b'{"name":%b,"channel":%b' % (_encode(name), own_name)
             if name in _STREAM_ENDS:  # it has a channel too, which handlers of all events expect
                 event += b',"stream":%b' % own_name
-            encoded.append(event + (b"}" if more == b"{}" else b"," + more[1:]))
+            fields = more.partition(b"{")[2]
+            encoded.append(event + (fields if fields == b"}" else b"," + fields))
     return b"[%b]" % b",".join(encoded)

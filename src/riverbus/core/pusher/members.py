@@ -10,8 +10,8 @@ followed by member changes and messages in log order. A member remains for the a
 connection ends, so that other users do not notice a page reload.
 
 Several clients of one user may have different `user_info` values, and other users see the value of the first client. If
-a user reconnects within the grace period with a new value, a single operation removes and re-adds the member, so that
-everyone sees the new value. This replacement is skipped if the user also has a client on another node.
+a user reconnects within the grace period with a new value, a single operation replaces the value, so that all clients
+see it. The user has not left, so webhooks receive nothing. The replacement waits while another node has the user too.
 
 A shard that is full does not store new members. A client that is still waiting for its subscription then receives an
 error. Signed-in users, occupied channels and already subscribed clients are unaffected locally, and their members are
@@ -254,7 +254,7 @@ class Presence:
                 queue.spend(_FETCH_US)
                 continue
             present = members.get(member)
-            is_old = local is not None and present is not None and self._is_old(present, local)
+            is_old = local is not None and present is not None and self._is_old(shard, present, local)
             is_log_right = is_here == self._is_held(present) and not is_old
             if is_log_right:
                 if queue.left <= 0:
@@ -311,9 +311,14 @@ class Presence:
         """True if the log has the member as one of this process's."""
         return present is not None and self._origin in present.origins
 
-    def _is_old(self, present: Present, local: _Local) -> bool:
-        """True if the log has the user's info from before the user left, and only this node has clients of the user."""
-        return present.origins == (self._origin,) and bool(local.web_clients) and present.info != local.info
+    def _is_old(self, shard: int, present: Present, local: _Local) -> bool:
+        """True if the log's info of a user is to be replaced, because only this node has clients of the user.
+
+        A full shard keeps the old info if the new info is longer.
+        """
+        if present.origins != (self._origin,) or not local.web_clients or present.info == local.info:
+            return False
+        return len(local.info) <= len(present.info) or not self._backend.query(shard, IsPresenceFull())
 
     def _write(self, shard: int, command: PresenceUpdate) -> None:
         self._writing.add(shard)

@@ -10,7 +10,7 @@ import msgspec
 
 from riverbus import limits
 from riverbus.commands import Hook, HooksSeen
-from riverbus.core.model.levels import APP_SHARES, LEVEL, NEWEST_HOOKS
+from riverbus.core.model.levels import APP_SHARES, HOOK_TAGS, LEVEL, NEWEST_HOOKS
 from riverbus.core.model.ordered import SortedKeys
 from riverbus.core.model.presence import MemberChange
 from riverbus.core.model.runs import runs_of
@@ -31,6 +31,10 @@ class HookQueue:
     the most loses its oldest. Sightings, which web clients cause at will, take at most half of its minimum, so hooks
     about presence still fit. Beyond that minimum, `budget` bounds its bytes.
 
+    A hook's number is unique only within one log: a cluster that is restored from a backup assigns the numbers after
+    the backup again. From level HOOK_TAGS on, `more` therefore begins with the tag of the entry that queued the hook
+    (`EntryScratch.tag`). The shard, the number and the tag form the ID that the webhook receives.
+
     Below level APP_SHARES, the oldest of all apps go. Below NEWEST_HOOKS, a half full queue refuses all new sightings.
     """
 
@@ -44,7 +48,7 @@ class HookQueue:
         self._sightings = EvictionOrder()
         self._evicted = deque[tuple[int, bytes]](maxlen=_EVICTED_MAX)  # like `dropped`, these are in no snapshot
 
-    def add_seen(self, command: HooksSeen, level: int, budget: int) -> int:
+    def add_seen(self, command: HooksSeen, level: int, budget: int, tag: bytes = b"") -> int:
         """Queues the hooks that a node reports, unless the report is a repeat. Returns how many were queued."""
         last = self.sequences.pop(command.origin, 0)
         self.sequences[command.origin] = max(last, command.sequence)
@@ -56,20 +60,22 @@ class HookQueue:
             self.dropped += len(command.hooks)
             return 0
         bytes_max = self._bytes_max(budget)
-        self._append(command.hooks)
+        self._append(command.hooks, level, tag)
         sightings = self._sightings
         while level >= NEWEST_HOOKS and _is_above_half(sightings.count, sightings.memory):
             self._evict(sightings.oldest_of_largest() if level >= APP_SHARES else sightings.oldest())
         self._trim(bytes_max, level)
         return len(command.hooks)
 
-    def add(self, hooks: Iterable[Hook], budget: int, level: int = LEVEL) -> None:
+    def add(self, hooks: Iterable[Hook], budget: int, level: int = LEVEL, tag: bytes = b"") -> None:
         """Queues hooks, and evicts old ones beyond the budget."""
         bytes_max = self._bytes_max(budget)
-        self._append(hooks)
+        self._append(hooks, level, tag)
         self._trim(bytes_max, level)
 
-    def _append(self, hooks: Iterable[Hook]) -> None:
+    def _append(self, hooks: Iterable[Hook], level: int, tag: bytes) -> None:
+        if level >= HOOK_TAGS:
+            hooks = [Hook(name, channel, tag + more) for name, channel, more in hooks]
         if rows := list(enumerate(hooks, self.next_number)):
             self._put(rows)
             self.next_number = rows[-1][0] + 1

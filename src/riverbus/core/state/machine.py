@@ -141,7 +141,7 @@ class StateMachine:
         entry = entry or decode_entry(data)
         store, keyspace = self.store, self.keyspace
         time_ms = max(self.time_ms, entry.time_ms)
-        scratch = keyspace.entry = EntryScratch(index, time_ms, wants_events, entry.batches)
+        scratch = keyspace.entry = EntryScratch(index, time_ms, wants_events, entry.batches, (self.running_hash, data))
         keyspace.work = 0
         keyspace.pause_at = limits.STEPPED_FROM_WORK // 2  # halved, since a second step may run at the end of this turn
         self._sizes_before = keyspace.database_sizes()
@@ -212,7 +212,7 @@ class StateMachine:
         scratch.reply_strings = None
         scratch.reply_bytes = 0
         scratch.read_replies = {}
-        scratch.batches = ()
+        scratch.batches = scratch.lineage = ()
         keyspace.counts_reads = True
         for result in results:  # small operations cause no pause, because the entry's size limits their number
             keyspace.work += max(len(result.outcomes), len(result.appended))

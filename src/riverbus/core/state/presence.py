@@ -26,7 +26,7 @@ from riverbus.commands import (
     PresenceMember,
     PresenceUpdate,
 )
-from riverbus.core.model.levels import APP_SHARES, LEVEL_MIN, PRESENCE_BY_MEMORY, PRESENCE_BYTES
+from riverbus.core.model.levels import APP_SHARES, INFO_CHANGES, LEVEL_MIN, PRESENCE_BY_MEMORY, PRESENCE_BYTES
 from riverbus.core.model.presence import MemberChange, Pair, Present
 from riverbus.core.model.rules import UNLIMITED
 from riverbus.core.model.shares import Shares, owner_of
@@ -83,12 +83,27 @@ class PresenceState:
     # --- changes ------------------------------------------------------------------------------------------------------
 
     def change(self, command: PresenceUpdate, level: int = LEVEL_MIN, budget: int = 0) -> list[MemberChange]:
-        """Applies who has gone and who has come. A member that comes while its app has no room is left out."""
+        """Applies who has gone and who has come. A member that comes while its app has no room is left out.
+
+        A member whose only origin lists it as both gone and come stays in its channel with the new info, even in a full
+        table, and causes no webhook events. The result still has a leave and a join, because Pusher's protocol has no
+        other way to give clients the new info.
+        """
         changes: list[MemberChange] = []
-        for channel, member in command.gone:
-            changes += self._leave(command.origin, channel, member)
+        coming = {each[:2] for each in command.come} if level >= INFO_CHANGES and command.gone else set()
+        staying: set[Pair] = set()
+        for pair in dict.fromkeys(command.gone):
+            row = self.rooms.rows.find(key_of(pair)) if pair in coming else None
+            if row is not None and row.present.origins == (command.origin,):
+                staying.add(pair)
+                changes.append(MemberChange(*pair, row.present.info, False))
+            else:
+                changes += self._leave(command.origin, *pair)
         for joining in command.come:
-            if not self.is_full(level, budget) or self._has_reserve_for(joining.channel, level, budget):
+            if staying and (pair := (joining.channel, joining.member)) in staying:
+                staying.remove(pair)
+                changes.append(self._replace_info(command.origin, joining))
+            elif not self.is_full(level, budget) or self._has_reserve_for(joining.channel, level, budget):
                 changes += self._come(command.origin, joining)
         return changes
 
@@ -123,6 +138,17 @@ class PresenceState:
         self.rooms.add(channel, room, key, Present(info, (origin,)))
         self._hold(origin, room, key, channel, member, info)
         return [MemberChange(channel, member, info, True, self._wanted(channel, room, member, "channel_occupied"))]
+
+    def _replace_info(self, origin: int, joining: PresenceMember) -> MemberChange:
+        """Stores a new info for a member that only `origin` has, and moves the member to the end of the list."""
+        channel, member, info, hooks = joining
+        key = key_of((channel, member))
+        room, row = self._open(channel, hooks), self.rooms.rows[key]
+        self._release(origin, key, channel, member, row.present.info)
+        self.rooms.remove(channel, room, key, row)
+        self.rooms.add(channel, room, key, Present(info, (origin,)))
+        self._hold(origin, room, key, channel, member, info)
+        return MemberChange(channel, member, info, True)
 
     def _leave(self, origin: int, channel: bytes, member: bytes) -> list[MemberChange]:
         """Records that a presence member has left `origin`. Returns a leave if no other origin has it."""

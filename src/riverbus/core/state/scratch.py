@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 from msgspec import Struct, field
+from xxhash import xxh3_64_hexdigest
 
 from riverbus.core.ports.results import Event
 from riverbus.core.state.entries import Batch
@@ -24,6 +25,8 @@ class EntryScratch(Struct):
     time_ms: int = 0
     wants_events: bool = False  # keyspace events are recorded only on demand
     batches: Sequence[Batch] = ()  # until the entry ends
+    lineage: Sequence[bytes] = ()  # the running hash before the entry, and the entry's bytes; until the entry ends
+    _tag: bytes = b""
 
     # The transaction that is applied now.
     is_admitted: bool = False  # it was admitted as a whole, so its writes don't check the room (admission.py)
@@ -42,6 +45,17 @@ class EntryScratch(Struct):
     reply_bytes: int = 0  # of its transactions
     reply_strings: dict[bytes, bytes] | None = None  # from its first pause on; see `work.shared`
     read_replies: dict[int, Reply] = field(default_factory=dict)  # to its deferred reads, by their numbers
+
+    @property
+    def tag(self) -> bytes:
+        """A hash of the log up to and including this entry, in 16 hexadecimal digits.
+
+        All replicas compute the same tag. Logs that have diverged, such as two restores of one backup, have different
+        tags from then on, because entries contain the random boot IDs of the processes that wrote them.
+        """
+        if not self._tag:
+            self._tag = xxh3_64_hexdigest(b"".join(self.lineage)).encode()
+        return self._tag
 
     @contextmanager
     def admitted(self) -> Iterator[None]:

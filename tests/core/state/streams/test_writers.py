@@ -10,6 +10,7 @@ from riverbus.core.model.levels import STREAM_WRITERS
 from riverbus.core.state.backup import slices_of
 from riverbus.core.state.operations import refusal_at
 from riverbus.core.state.restore import fed_with
+from tests.core.state.shard import fields_of
 from tests.core.state.streams.over_http import HttpShard, post, put
 
 
@@ -28,7 +29,7 @@ def write(attempt, number, *messages, end="", key=b"s"):
 
 
 def hooks_of(shard):
-    return [(hook.name, hook.more) for _, hook in shard.machine.keyspace.tables.hooks.after(0)]
+    return [(hook.name, fields_of(hook)) for _, hook in shard.machine.keyspace.tables.hooks.after(0)]
 
 
 ENDS = {

@@ -223,7 +223,7 @@ class Keyspace(BaseKeyspace):
         return True
 
     def queue_hook(self, hook: Hook) -> None:
-        self.tables.hooks.add([hook], self.tables.hooks_budget, self.level)
+        self.tables.hooks.add([hook], self.tables.hooks_budget, self.level, self.entry.tag)
         self.tables.recount()
 
     def _file_on_disk(self, key: StreamKey, is_there: bool) -> None:
