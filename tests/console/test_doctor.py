@@ -19,6 +19,7 @@ from riverbus.core.model.status import (
     GatewayStatus,
     LostEdge,
     OutboxStatus,
+    WebhookFailures,
     WebhookStatus,
 )
 from riverbus.core.pusher.provider_keys import FAILING_JWKS
@@ -127,10 +128,15 @@ PLANTED = {
     "rule_misses_app": (with_node("1", warnings={APP_RULE: "it misses 1:a: add a copy"}), "it misses 1:a"),
     "unserved_apps": (with_node("1", warnings={UNSERVED_APPS: "app 1 collides: give it another id"}), "app 1 collides"),
     "failing_jwks": (with_node("1", warnings={FAILING_JWKS: "no keys for app 1: check it"}), "no keys for app 1"),
-    "webhooks_behind": (
-        with_node("1", webhooks={"7": WebhookStatus(50_000, "URL", True)}),
-        "50 s for delivery to URL: requests are failing",
+    "webhook_events_dropped": (
+        with_node("1", webhooks={"7": WebhookStatus(failures=(WebhookFailures("URL", "status 500", False, 3),))}),
+        "URL of app 7 were given up recently (3). The last error: status 500",
     ),
+    "webhook_failing": (
+        with_node("1", webhooks={"7": WebhookStatus(50_000, "URL", (WebhookFailures("URL", "refused", True, 0),))}),
+        "URL of app 7 are failing: refused",
+    ),
+    "webhooks_behind": (with_node("1", webhooks={"7": WebhookStatus(50_000, "URL")}), "50 s for delivery to URL"),
     "outbox_relay_failing": (with_node("1", warnings={RELAY_OF + "shop": "it reports: a: b"}), "it reports: a: b"),
     "outbox_silent": (with_node("1", up_s=99, outboxes={"a;b": OutboxStatus(1, 40_000, 50_000)}), "'a;b' has reported"),
     "outbox_behind": (with_node("1", outboxes={"shop": OutboxStatus(oldest_ms=50_000)}), "shop has waited for 50 s"),

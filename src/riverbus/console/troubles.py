@@ -399,14 +399,29 @@ TABLE: tuple[Trouble | Alert, ...] = (
         "{cure}",
     ),
     Trouble(
+        "webhook_events_dropped",
+        webhooks.dropping,
+        "events for the webhook {url} of app {app} were given up recently ({count}). The last error: {error}",
+        "the backend will never receive these events",
+        "make the handler respond with 2xx to every event, even to one that it cannot process. To see the failing "
+        "events: riverbus app log {app} --kind webhook",
+    ),
+    Trouble(
+        "webhook_failing",
+        webhooks.failing,
+        "requests to the webhook {url} of app {app} are failing: {error}",
+        "events wait for up to a day while the backend accepts nothing. If it accepts other events, a rejected event "
+        "is given up after the webhook's `retry` period",
+        "check the backend's responses: riverbus app log {app} --kind webhook. If requests time out, lower the "
+        "webhook's concurrency to the number of workers that the backend has",
+    ),
+    Trouble(
         "webhooks_behind",
         webhooks.behind,
-        "a webhook event of app {app} has been waiting {time} for delivery to {url}: {cause}",
-        "the backend receives events late. Events are dropped if too many are waiting, or if delivery still fails "
-        "when the `retry` period ends",
+        "a webhook event of app {app} has been waiting {time} for delivery to {url}",
+        "the backend receives events late. Events are dropped if too many are waiting",
         "check the backend's responses: riverbus app log {app} --kind webhook. If they are 2xx, raise the webhook's "
-        "concurrency or batch, or make the backend respond faster. For a single busy channel, raise batch. If "
-        "requests time out, lower concurrency to the number of workers that the backend has",
+        "concurrency or batch, or make the backend respond faster. For a single busy channel, raise batch",
         alert=Alert(
             "RiverbusWebhooksBehind",
             f"max by (job, app) (riverbus_webhook_oldest_seconds) > {webhooks.BEHIND_S}",

@@ -1,26 +1,49 @@
-"""Judges the apps' webhooks by their oldest waiting events. troubles.py has the row."""
+"""Finds the webhooks that fail, have lost events, or are late. troubles.py has the rows."""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 
 from riverbus.console.detectors import Fields, span
 from riverbus.console.facts import Facts
-from riverbus.core.model.status import WebhookStatus
+from riverbus.core.model.status import WebhookFailures, WebhookStatus
 
 BEHIND_S = 15  # more than a request that times out, and the pause before its retry
 
 
+def _statuses(facts: Facts) -> list[tuple[str, WebhookStatus]]:
+    """Returns the apps' statuses, the latest last. Every leader of a shard reports its own part."""
+    statuses = [each for machine in facts.machines.values() for each in machine.webhooks.items()]
+    return sorted(statuses, key=lambda each: each[1].oldest_ms)
+
+
+def _failures(facts: Facts) -> list[tuple[tuple[str, str], WebhookFailures]]:
+    return [((app, each.url), each) for app, status in _statuses(facts) for each in status.failures]
+
+
+def _errors(facts: Facts) -> dict[tuple[str, str], str]:
+    """Returns the last error of each failing webhook, by app and URL."""
+    return {webhook: each.last_error for webhook, each in _failures(facts) if each.is_failing}
+
+
+def failing(facts: Facts) -> Iterator[Fields]:
+    for (app, url), error in _errors(facts).items():
+        yield {"app": app, "url": url, "error": error}
+
+
+def dropping(facts: Facts) -> Iterator[Fields]:
+    counts, errors = Counter[tuple[str, str]](), {}
+    for webhook, each in _failures(facts):
+        if each.dropped:
+            counts[webhook] += each.dropped
+            errors[webhook] = each.last_error or "none, so the queue was full"
+    for (app, url), count in counts.items():
+        yield {"app": app, "url": url, "count": f"{count:,}", "error": errors[app, url]}
+
+
 def behind(facts: Facts) -> Iterator[Fields]:
-    """Yields each app whose webhooks are late, once: every leader of a shard reports its own part."""
-    slowest: dict[str, WebhookStatus] = {}
-    for machine in facts.machines.values():
-        for app, webhook in machine.webhooks.items():
-            if app not in slowest or webhook.oldest_ms > slowest[app].oldest_ms:
-                slowest[app] = webhook
-    for app, webhook in slowest.items():
-        if webhook.oldest_ms > 1000 * BEHIND_S:
-            cause = (
-                "requests are failing" if webhook.is_failing else "events arrive faster than the backend accepts them"
-            )
-            yield {"app": app, "url": webhook.url, "time": span(webhook.oldest_ms / 1000), "cause": cause}
+    errors = _errors(facts)
+    for app, status in dict(_statuses(facts)).items():
+        if status.oldest_ms > 1000 * BEHIND_S and (app, status.url) not in errors:
+            yield {"app": app, "url": status.url, "time": span(status.oldest_ms / 1000)}

@@ -80,7 +80,7 @@ class Webhook(msgspec.Struct, frozen=True, kw_only=True):
     url: str
     events: tuple[str, ...] = ("*",)
     channels: str = "*"
-    retry_s: float = 300.0  # a hook that is refused is given up after so long
+    retry_s: float = 300.0  # an event is retried so long while the receiver accepts other events
     batch: int = 1  # events in one request
     concurrency: int = HOOKS_AT_ONCE  # requests at once
 

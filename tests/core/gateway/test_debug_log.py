@@ -290,8 +290,8 @@ def test_a_silent_gateway_is_named_and_loses_no_record(server):
     assert watcher.whats() == ["opened"]
 
 
-def test_a_webhook_is_shown_with_its_answers_and_without_its_secrets():
-    hook = Webhook(url="https://ann:p%40ssword@shop.example/hook?k=abc", events=("member_added",), retry_s=0.5)
+def test_a_webhook_is_shown_with_its_answers_and_without_its_secrets(monkeypatch):
+    hook = Webhook(url="https://ann:p%40ssword@shop.example/hook?k=abc", events=("member_added",))
     app = replace(APP, webhooks=(hook,))
     server = serving(app)
     poster = server.engine.pusher.hooks.poster = FakePoster()
@@ -301,6 +301,7 @@ def test_a_webhook_is_shown_with_its_answers_and_without_its_secrets():
     signature = poster.requests[0][1]["X-Pusher-Signature"]
     quoted = f"k=abc p@ssword YW5uOnBAc3N3b3Jk {signature} {APP.old_secret} abcd"
     poster.waiting.pop()(HookAnswer(419, quoted.encode() + bytes(2000)))
+    monkeypatch.setattr(limits, "HOOK_OUTAGE_S_MAX", 1.0)
     server.advance(1.2)
     poster.waiting.pop()(HookAnswer(error="refused"))
     failed, given_up = watcher.poll()

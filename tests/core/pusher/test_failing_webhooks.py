@@ -10,11 +10,14 @@ import pytest
 from riverbus import limits
 from riverbus.commands import Hook, QueueHooks
 from riverbus.core.model.counters import HOOK_REFUSED
+from riverbus.core.model.status import WebhookFailures
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher.ports import HookAnswer
 from riverbus.messages.pusher import Webhook
 from tests.core.fakes import FakeNode
+from tests.core.pusher.attending import APP
 from tests.core.pusher.test_hooks import OTHER, URL, edge_with, waiting
+from tests.core.state.shard import limit_table
 
 
 class Receiver:
@@ -37,6 +40,10 @@ class Receiver:
     @property
     def dropped(self):
         return self.node.registry.counters.dropped[HOOK_REFUSED]
+
+    @property
+    def failures(self):
+        return self.pusher.hooks.status()[APP.id].failures
 
     def post(self, url, headers, body, done):
         events = msgspec.json.decode(body)["events"]
@@ -96,16 +103,83 @@ def test_the_backlog_of_an_outage_drains_in_full_batches(failure):
     assert max(at for id_, at in site.accepted[URL].items() if site.queued[id_][1] < 22) < 24
     assert max(site.delays(since=24)) < 0.2
     assert sum(22 <= at < 24 for at, *_ in site.requests) < 110  # 40 for the backlog, and 40 for new events
-    assert sum(status != 200 for _, _, status, _ in site.requests) < 400
+    assert sum(status != 200 for _, _, status, _ in site.requests) < limits.HOOK_DOWN_AFTER + 20 * 20
     assert (len(site.delays()), site.dropped) == (5200, 0)
 
 
-def test_a_receiver_that_is_down_loses_only_events_whose_period_has_passed():
-    site = Receiver(lambda _: (502 if site.now < 30 else 200, 0.01), batch=100, retry_s=20)
-    site.run(32, partial(site.new_channels, 10))
-    site.run(2)
-    assert max(site.delays(since=10.5)) < 22
-    assert 1500 < site.dropped == len(site.queued) - len(site.accepted[URL])
+@pytest.mark.parametrize("batch", [1, 100])
+@pytest.mark.parametrize("failure", [(502, 0.01), (0, limits.HOOK_ANSWER_S)], ids=["502", "timeout"])
+@pytest.mark.parametrize("events", [1, 300])
+def test_events_wait_for_a_receiver_that_is_down_for_hours(batch, failure, events):
+    site = Receiver(lambda _: failure if site.now < 7200 else (200, 0.01), batch=batch)
+    site.new_channels(events)
+    site.run(7200, step_s=5)
+    assert site.failures[0].is_failing
+    assert len(site.requests) < 1200
+    site.run(limits.HOOK_PROBE_S_MAX + limits.HOOK_ANSWER_S + 3, step_s=0.1)
+    assert (len(site.delays()), site.dropped, site.failures) == (events, 0, ())
+
+
+@pytest.mark.parametrize("batch", [1, 100])
+def test_after_slow_errors_the_backlog_drains_in_full_batches_at_full_concurrency(batch):
+    site = Receiver(lambda _: (502 if site.now < 20 else 200, 1.1), batch=batch, concurrency=64, retry_s=35)
+    site.new_channels(2000)
+    site.run(60)
+    assert (len(site.delays()), site.dropped) == (2000, 0)
+    assert max(site.delays()) < 20 + 1.1 * (2 + 2000 / batch / 64)
+    assert sum(status == 200 for _, _, status, _ in site.requests) <= 2000 / batch + 25  # and the last probes
+
+
+def test_an_outage_does_not_use_up_the_period_of_an_event_that_fails_once_more_afterward():
+    def respond(events):
+        attempts.append(site.now > 600 and has_bad(events))
+        return (502 if site.now <= 600 or (attempts[-1] and sum(attempts) == 1) else 200), 0.01
+
+    attempts, site = [], Receiver(respond, retry_s=5)
+    site.queue("bad")
+    site.run(700, partial(site.new_channels, 1), step_s=1)
+    assert (sum(attempts), site.dropped) == (2, 0)
+
+
+@pytest.mark.parametrize(("channels", "good"), [(40, 0), (1, 5)])
+def test_after_a_day_without_an_accepted_request_each_event_has_a_last_attempt(channels, good):
+    site = Receiver(lambda events: (500 if events[0]["id"] < 40 else 200, 0.01))
+    site.queue(*[f"room-{number % channels}" for number in range(40 + good)])
+    site.run(limits.HOOK_OUTAGE_S_MAX - 60, step_s=60)
+    assert (waiting(site.node), site.dropped) == (40 + good, 0)
+    site.run(180, step_s=0.5)
+    assert (waiting(site.node), site.dropped, list(site.accepted[URL])) == (0, 40, list(range(40, 40 + good)))
+
+
+@pytest.mark.parametrize("batch", [1, 100])
+@pytest.mark.parametrize("took_s", [0.01, 2, limits.HOOK_ANSWER_S])
+def test_the_events_behind_a_rejected_one_arrive_after_it_is_given_up(batch, took_s):
+    site = Receiver(lambda events: (500, took_s) if events[0]["id"] == 0 else (200, 0.01), batch=batch, retry_s=30)
+    site.queue("room")
+    site.run(1)
+    site.queue(*["room"] * 5)
+    site.run(100, step_s=0.25)
+    assert site.failures == (WebhookFailures(URL, "it responded with status 500", is_failing=True, dropped=0),)
+    site.run(30, partial(site.new_channels, 1), step_s=0.25)
+    assert site.failures[0].is_failing
+    site.run(70, partial(site.new_channels, 1), step_s=0.25)
+    assert [id_ for id_ in site.accepted[URL] if id_ <= 5] == [1, 2, 3, 4, 5]
+    assert site.failures == (WebhookFailures(URL, "it responded with status 500", is_failing=False, dropped=1),)
+    site.run(limits.HOOK_DROPS_SHOWN_S, step_s=60)
+    assert (site.failures, site.dropped) == ((), 1)
+
+
+def test_an_event_does_not_inherit_the_failures_of_an_evicted_one(monkeypatch):
+    limit_table(monkeypatch, "HOOKS", 5)
+    site = Receiver(lambda events: (500 if has_bad(events) else 200, 0.01), retry_s=20)
+    site.queue("bad", "bad")
+    site.run(18, partial(site.new_channels, 1), step_s=0.5)
+    site.run(1)
+    site.new_channels(4)
+    site.run(1)
+    assert site.dropped == 1
+    site.run(18, partial(site.new_channels, 1), step_s=0.5)
+    assert site.dropped == 1
 
 
 @pytest.mark.parametrize("has_traffic", [False, True])
@@ -113,16 +187,16 @@ def test_a_receiver_that_is_down_loses_only_events_whose_period_has_passed():
 def test_a_rejected_event_is_isolated_from_its_batch(position, has_traffic):
     site = Receiver(lambda events: (500 if has_bad(events) else 200, 0.05), batch=100, retry_s=10)
     site.queue(*["bad" if number == position else f"visitor-{number}" for number in range(100)])
-    site.run(12, partial(site.new_channels, 2) if has_traffic else lambda: None)
+    site.run(14, partial(site.new_channels, 2) if has_traffic else lambda: None)
     site.run(1)
     assert max(site.delays("visitor")) < 3
-    assert (site.dropped, waiting(site.node)) == (1, 0)
+    assert (site.dropped, waiting(site.node)) == ((1, 0) if has_traffic else (0, 1))
 
 
 def test_an_event_is_not_dropped_with_a_rejected_one_although_its_period_ends_during_the_halving():
     site = Receiver(lambda events: (500 if has_bad(events) else 200, 0.8), batch=100, retry_s=2)
     site.queue("bad", *[f"visitor-{number}" for number in range(99)])
-    site.run(10)
+    site.run(20, partial(site.new_channels, 1, "other"), step_s=0.2)
     assert (len(site.delays("visitor")), site.dropped) == (99, 1)
 
 
@@ -143,8 +217,8 @@ def test_only_the_rejected_event_of_a_channel_is_dropped():
         lambda events: (500 if any(each["id"] in (60, 70) for each in events) else 200, 0.05), batch=100, retry_s=5
     )
     site.queue(*["room"] * 300)
-    site.run(20)
-    assert list(site.accepted[URL]) == [id_ for id_ in range(300) if id_ not in (60, 70)]
+    site.run(25, partial(site.new_channels, 1))
+    assert [id_ for id_ in site.accepted[URL] if id_ < 300] == [id_ for id_ in range(300) if id_ not in (60, 70)]
 
 
 @pytest.mark.parametrize("batch", [1, 100])
@@ -166,6 +240,15 @@ def test_very_many_failing_channels_do_not_block_the_others(batch):
     assert max(site.delays("visitor")) < 2
 
 
+def test_many_channels_that_hang_leave_half_of_the_requests_to_the_others():
+    site = Receiver(lambda events: (0, limits.HOOK_ANSWER_S) if has_bad(events) else (200, 0.01))
+    site.new_channels(60, "bad")
+    site.run(200, partial(site.new_channels, 1), step_s=0.25)
+    site.run(1)
+    assert max(site.delays("visitor", since=100)) < 0.3
+    assert len(site.delays("visitor")) == 800
+
+
 def test_a_request_fits_the_default_limit_of_express():
     site = Receiver(lambda _: (200, 0.01), batch=100)
     site.queue(*["a" * 150] * 100, padding=2000)
@@ -175,12 +258,13 @@ def test_a_request_fits_the_default_limit_of_express():
     assert (len(site.delays()), len(site.requests)) == (101, 4)
 
 
-def test_after_a_413_later_requests_are_smaller():
-    site = Receiver(lambda events: (413 if len(events) > 20 else 200, 0.01), batch=100)
+def test_batches_that_are_too_large_are_split_only_while_they_are_rejected():
+    site = Receiver(lambda events: (413 if len(events) > 20 and site.now < 3 else 200, 0.01), batch=100)
     site.run(10, partial(site.new_channels, 50))
     site.run(1)
-    assert max(at for at, _, status, _ in site.requests if status == 413) < 2
     assert (len(site.delays()), site.dropped) == (10_000, 0)
+    assert max(site.delays()) < 1
+    assert min(count for at, count, _, _ in site.requests if at > 4) >= 50
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -215,3 +299,42 @@ def test_random_failures_and_leader_changes_keep_order_and_lose_nothing(seed):
         by_channel = sorted(site.accepted[url], key=lambda id_: site.queued[id_][0])  # keeps the order of arrival
         good = [id_ for id_, (channel, _) in enumerate(site.queued) if channel != "bad"]
         assert by_channel == sorted(good, key=lambda id_: site.queued[id_][0])
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_outages_from_seconds_to_hours_lose_only_rejected_events(seed):
+    random = Random(seed)
+    failure = None
+
+    def respond(events):
+        if failure is not None:
+            return failure[0], random.choice(failure[1])
+        if any(event["id"] in rejected for event in events):
+            return 500, random.choice([0.001, 2, limits.HOOK_ANSWER_S])
+        return 200, random.choice([0.001, 0.05, 1.5])
+
+    def step():
+        for _ in range(random.choice([0, 0, 1, 1, 5])):
+            if random.random() < 0.01:
+                rejected.add(len(site.queued))
+            site.queue(random.choice([*rooms, f"visitor-{len(site.queued)}"]))
+        site.node.is_leader ^= random.random() < (0.005 if site.node.is_leader else 0.3)
+
+    rooms, rejected = [f"room-{number}" for number in range(random.choice([3, 50]))], set()
+    settings = {"batch": random.choice([1, 3, 100]), "concurrency": random.choice([1, 2, 16, 64])}
+    site = Receiver(respond, shards=random.randint(1, 2), retry_s=random.choice([15, 35, 300]), **settings)
+    for _ in range(6):
+        failure = None
+        site.run(random.choice([2, 10, 30]), step, step_s=0.5)
+        failure = random.choice([0, 413, 500, 502]), random.choice([[0.001], [1.1], [0.001, limits.HOOK_ANSWER_S]])
+        outage_s = 10 ** random.uniform(0, 4.1)
+        site.run(outage_s, step, step_s=max(0.5, outage_s / 60))
+    site.node.is_leader, failure = True, None
+    events, until = len(site.queued), site.now + 7200
+    while site.now < until and sum(id_ < events for id_ in site.accepted[URL]) + site.dropped < events:
+        site.new_channels(1)
+        site.run(4, step_s=0.5)
+
+    by_channel = sorted([id_ for id_ in site.accepted[URL] if id_ < events], key=lambda id_: site.queued[id_][0])
+    assert by_channel == sorted(set(range(events)) - rejected, key=lambda id_: site.queued[id_][0])
+    assert site.dropped >= len(rejected)  # a new leader may repeat one

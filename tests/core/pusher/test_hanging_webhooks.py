@@ -22,9 +22,9 @@ from tests.core.state.shard import limit_table
 class Site:
     """Two apps with the same URL, which hangs for channels that say so, and answers for others in half a second."""
 
-    def __init__(self, retry_s: float = 20.0) -> None:
+    def __init__(self) -> None:
         self.node = FakeNode()
-        app = replace(APP, webhooks=(Webhook(url=URL, retry_s=retry_s),))
+        app = replace(APP, webhooks=(Webhook(url=URL),))
         self.pusher = edge_of(self.node, app)
         self.pusher.configure([app, replace(app, id="2", key="two", prefix=b"2:")])
         self.pusher.hooks.poster = self
@@ -51,27 +51,6 @@ def let(node: FakeNode, seconds: float) -> None:
     for _ in range(int(2 * seconds)):
         node.advance(0.5)
         node.settle()
-
-
-@pytest.mark.parametrize("channels", [1, 300])
-def test_hooks_that_never_get_a_try_end_with_their_retry(channels) -> None:
-    site = Site()
-    queue(site.node, b"1:hangs", 300, channels)
-    let(site.node, limits.HOOK_ANSWER_S + 19)  # the period begins when the first request fails
-    assert waiting(site.node) == 300
-    let(site.node, 4 + limits.HOOK_ANSWER_S)
-    assert (waiting(site.node), site.dropped) == (0, 300)
-
-
-@pytest.mark.parametrize("retry_s", [0.0, 5.0])
-def test_a_hung_channel_loses_its_hooks_in_time_and_a_slow_one_loses_none(retry_s) -> None:
-    site = Site(retry_s)
-    queue(site.node, b"1:hangs", 50)
-    queue(site.node, b"1:slow", 60)
-    let(site.node, 22)
-    assert site.dropped >= 49  # all but one that is in a request
-    let(site.node, 12)
-    assert (waiting(site.node), site.dropped, site.taken) == (0, 50, 60)
 
 
 def test_an_app_whose_webhook_hangs_takes_no_room_and_no_request_from_another(monkeypatch) -> None:

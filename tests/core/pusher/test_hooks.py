@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from riverbus import limits
 from riverbus.commands import Hook, Publish, QueueHooks
 from riverbus.core.model.counters import HOOK_REFUSED
-from riverbus.core.model.status import WebhookStatus
+from riverbus.core.model.status import WebhookFailures, WebhookStatus
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher.ports import HookAnswer
 from riverbus.core.pusher.service import PusherService
@@ -223,7 +223,7 @@ def test_a_cache_channel_without_an_event_is_told_once_in_some_seconds(node: Fak
     assert settle_all(node, poster) == []
 
 
-def test_a_hook_that_nobody_takes_is_given_up_in_time(node: FakeNode) -> None:
+def test_requests_that_another_webhook_accepts_do_not_shorten_the_wait_of_a_day(node: FakeNode) -> None:
     secret = "https://ann:secret@a.example/hook?key=secret"
     pusher, poster, app = edge_with(node, Webhook(url=secret, retry_s=10.0), Webhook(url=OTHER))
     Page(pusher, app).join("chat", "ann")
@@ -232,8 +232,13 @@ def test_a_hook_that_nobody_takes_is_given_up_in_time(node: FakeNode) -> None:
         for (url, _, _), done in zip(poster.requests, poster.waiting, strict=True):
             done(TAKEN if url == OTHER else REFUSED)
         poster.requests, poster.waiting = [], []
+        assert waiting(node) == 1
         node.advance(0.5)
         node.settle()
+    node.advance(limits.HOOK_OUTAGE_S_MAX)
+    poster.answer(is_taken=False)
+    node.advance(0.5)
+    node.settle()
     assert not waiting(node)
     assert node.registry.counters.dropped[HOOK_REFUSED] == 1
     assert node.registry.counters.last_dropped[HOOK_REFUSED] == URL
@@ -273,46 +278,13 @@ def test_a_new_leader_posts_what_the_log_has(node: FakeNode) -> None:
     assert not waiting(node)
 
 
-def test_a_webhook_gets_a_bounded_number_of_requests_at_once_and_one_while_it_fails(node: FakeNode) -> None:
-    pusher, poster, app = edge_with(node, Webhook(url=URL))
-    page = Page(pusher, app)
-    for number in range(40):
-        page.join(f"chat-{number}", "ann")
-    node.settle()
+def test_a_webhook_gets_a_bounded_number_of_requests_at_once_and_few_while_it_is_down(node: FakeNode) -> None:
+    _, poster, _ = edge_with(node, Webhook(url=URL))
+    queue(node, *range(200))
     assert len(poster.waiting) == HOOKS_AT_ONCE
-    poster.answer(is_taken=False)
-    node.settle()
-    assert len(poster.waiting) == 1
-    assert len({event["channel"] for event in [*poster.take(), *settle_all(node, poster)]}) == 40
-
-
-def test_channels_for_which_a_webhook_hangs_hold_up_no_others(node: FakeNode) -> None:
-    pusher, poster, app = edge_with(node, Webhook(url=URL, retry_s=300.0))
-    page = Page(pusher, app)
-    for number in range(20):
-        page.join(f"hangs-{number}", "ann")
-    hung: list[tuple[float, Callable[[HookAnswer], None]]] = []
-    most = 0
-    for second in range(80):
-        if second >= 30:  # each of them has hung once
-            page.join(f"chat-{second}", "ann")
-        came = set()
-        node.settle()
-        while poster.waiting:
-            done = poster.waiting.pop(0)
-            [event] = msgspec.json.decode(poster.requests.pop(0)[2])["events"]
-            if event["channel"].startswith("hangs"):
-                hung.append((node.time() + limits.HOOK_ANSWER_S, done))
-                continue
-            came.add(event["channel"])
-            done(TAKEN)
-        assert came == ({f"chat-{second}"} if second >= 30 else set())
-        most = max(most, len(hung))
-        node.advance(1.0)
-        while hung and hung[0][0] <= node.time():
-            hung.pop(0)[1](REFUSED)
-    assert len(hung) == limits.HOOKS_HUNG_AT_ONCE
-    assert most == HOOKS_AT_ONCE
+    for _ in range(50):
+        poster.answer(is_taken=False)
+    assert len(poster.requests) == limits.HOOK_DOWN_AFTER + HOOKS_AT_ONCE
 
 
 STEPS = st.one_of(
@@ -492,7 +464,8 @@ def test_the_status_has_the_age_of_the_oldest_hook_until_it_is_taken(node: FakeN
         node.advance(0.4)
     assert pusher.hooks.status() == {app.id: WebhookStatus(800, URL)}
     poster.answer()
-    poster.answer(is_taken=False)
-    assert pusher.hooks.status() == {app.id: WebhookStatus(400, URL, is_failing=True)}
+    poster.waiting.pop()(HookAnswer(error="no route to key=secret"))
+    failing = WebhookFailures(URL, "no route to **********", is_failing=True, dropped=0)
+    assert pusher.hooks.status() == {app.id: WebhookStatus(400, URL, (failing,))}
     settle_all(node, poster)
     assert pusher.hooks.status()[app.id].oldest_ms == 0

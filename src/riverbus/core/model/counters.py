@@ -107,7 +107,7 @@ REASONS: dict[str, str | None] = {
     WEB_OFFSETS_FULL: "web clients will not resume by name: there is no room for their offsets",
     REVOCATIONS_FULL: "tokens were not revoked: there is no room for more revocations",
     APPS_FULL: "an app was not added: there is no room for more apps",
-    HOOK_REFUSED: "webhooks were dropped: they were not taken in time, or too many waited",
+    HOOK_REFUSED: "webhook events were dropped because their receiver did not accept them, or their queue was full",
 }
 
 

@@ -83,12 +83,21 @@ class BackupStatus(Struct, frozen=True):
     inventory: BackupInventory | None = None  # the last one since the start, or since a change of the schedule
 
 
-class WebhookStatus(Struct, frozen=True):
-    """The webhook of an app whose events have waited longest at this node."""
+class WebhookFailures(Struct, frozen=True):
+    """A webhook whose requests are failing, or that has recently lost events."""
 
-    oldest_ms: int = 0  # 0 if none waits
-    url: str = ""  # without its login and parameters
-    is_failing: bool = False  # a request has failed within the longest time between two tries
+    url: str  # without its login and parameters
+    last_error: str  # empty if no request has failed
+    is_failing: bool
+    dropped: int  # events that were given up or evicted
+
+
+class WebhookStatus(Struct, frozen=True):
+    """An app's webhooks at this node."""
+
+    oldest_ms: int = 0  # the age of the oldest waiting event, or 0
+    url: str = ""  # that event's webhook, without its login and parameters
+    failures: tuple[WebhookFailures, ...] = ()
 
 
 class OutboxStatus(Struct, frozen=True):

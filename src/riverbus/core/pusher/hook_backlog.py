@@ -35,10 +35,8 @@ class Rows(bytearray):
         """Adds events whose size is not needed yet."""
         self.extend(b"".join(map(_ROW.pack, numbers, repeat(queued_at), repeat(0))))
 
-    def first(self, count: int, after: int = 0) -> list[Row]:
-        """Returns the first rows whose numbers are above `after`."""
-        start = self._offset_of(after + 1) if after else 0
-        return list(_ROW.iter_unpack(self[start : start + count * _ROW.size]))
+    def first(self, count: int) -> list[Row]:
+        return list(_ROW.iter_unpack(self[: count * _ROW.size]))
 
     def has(self, number: int) -> bool:
         offset = self._offset_of(number)
@@ -62,13 +60,16 @@ class Channel(Struct, eq=False, gc=False):
     rows: Rows
     oldest_at: float  # when its first event was queued
     sending_until: int = 0  # the number of its last event in a request, if it is in one
-    tries: int = 0  # failed attempts to send its first event
-    pause_s: float = 0.0  # the backoff after the last of them
-    failing_since: float = inf  # the first failure since an event of this channel was accepted
-    is_hung: bool = False  # its last request failed only after HOOK_HUNG_S
-    # After a failure, the events up to `suspect_until` are sent in requests of at most `batch_max` events.
-    suspect_until: int = 0
-    batch_max: int = limits.HOOK_BATCH_MAX
+    batch_max: int = limits.HOOK_BATCH_MAX  # the most events in a request with this channel, until one is accepted
+    # The failures of its first event:
+    tries: int = 0
+    failed_at: float = -inf  # it is retried once the receiver has accepted a request that was posted since then
+    pause_s: float = 0.0  # the backoff after its last request, or 0 if that request had other events too
+    rejected_s: float = 0.0  # how much of the `retry` period is used
+
+    @property
+    def first_number(self) -> float:
+        return self.rows.first(1)[0][0] if self.rows else inf
 
     def add(self, row: Row) -> None:
         if not self.rows:
@@ -77,6 +78,8 @@ class Channel(Struct, eq=False, gc=False):
 
     def discard(self, first: int, last: int) -> None:
         """Removes the events with numbers from `first` to `last`."""
+        if not first or first == self.first_number:
+            self.tries, self.failed_at, self.pause_s, self.rejected_s = 0, -inf, 0.0, 0.0
         self.rows.discard(first, last)
         self.oldest_at = self.rows.first(1)[0][1] if self.rows else inf
 

@@ -116,13 +116,15 @@ class Hooks:
             self._poll_again()
 
     def status(self) -> dict[str, WebhookStatus]:
-        """Returns the webhook that is furthest behind, for each app that has webhooks."""
-        slowest: dict[str, WebhookStatus] = {}
+        """Returns the status of each app that has webhooks."""
+        by_app, now, statuses = defaultdict[str, list[HookSender]](list), self._backend.time(), {}
         for sender in self._senders:
-            app_id, status = sender.app.id, sender.status()
-            if app_id not in slowest or status.oldest_ms > slowest[app_id].oldest_ms:
-                slowest[app_id] = status
-        return slowest
+            by_app[sender.app.id].append(sender)
+        for app_id, senders in by_app.items():
+            oldest_at, url = min((min(now, sender.oldest_at()), sender.webhook.url) for sender in senders)
+            failures = tuple(filter(None, map(HookSender.failures, senders)))
+            statuses[app_id] = WebhookStatus(round((now - oldest_at) * 1000), redacted_url(url), failures)
+        return statuses
 
     def watch_unwanted(self) -> None:
         """Lets a node without webhooks remove hooks that were left behind. Call it once the node has its apps."""
@@ -214,7 +216,7 @@ class Hooks:
         self._counters.dropped[HOOK_REFUSED] += count
         for number, channel in self._backend.query(shard, EvictedHooks(count)):
             for sender in self._holders(shard, number, channel):
-                self._counters.last_dropped[HOOK_REFUSED] = redacted_url(sender.webhook.url)
+                sender.count_dropped()
                 sender.backlogs[shard].discard(number, channel)
 
     def _knows_app(self, shard: int, row: tuple[int, Hook]) -> bool:

@@ -103,7 +103,7 @@ _TAIL = """\
 # channels = "*"         # pattern for the channels whose events are sent
 # batch = 1              # maximum number of events per request
 # concurrency = 16       # maximum number of concurrent requests; up to 256
-# retry = "5m"           # how long a failed request is retried
+# retry = "5m"           # how long an event is retried while the receiver accepts other events
 """
 
 
