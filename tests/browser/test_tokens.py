@@ -119,6 +119,24 @@ async def test_forty_private_channels_with_history_and_a_killed_node_cost_one_re
         assert [len(backend.requests[user]) for user in ("ann", "bob")] == [1, 1]
 
 
+async def test_private_channels_subscribe_with_a_new_token_after_switch_cluster(tmp_path):
+    async with (
+        running(tmp_path, count=1) as cluster,
+        cluster.connect() as bus,
+        token_backend() as backend,
+        chromium(tmp_path / "profile") as browser,
+        backend.tab(browser, cluster.nodes[0], "ann") as tab,
+    ):
+        await tab.run("listen('room.1'); pusher.signin(); 0")
+        await APP.trigger(bus, "private-room.1", "number", 0)
+        await tab.until("heard['room.1'].length === 1")
+        await tab.run("pusher.switchCluster({ appKey: 'app-key', cluster: 'other' })")
+        await tab.until("connections === 2")
+        await APP.trigger(bus, "private-room.1", "number", 1)
+        await tab.until("heard['room.1'].includes(1) && pusher.user.user_data?.id === 'ann'")
+        assert await tab.run("[heard['room.1'], errors['room.1'], tokens]") == [[0, 1], [], 2]
+
+
 @pytest.mark.parametrize("package", ["pusher-js", variation("pusher-js7")])
 async def test_a_token_is_renewed_without_a_loss_and_fetched_anew_with_pauses_after_a_refusal(package, tmp_path):
     async def renewals_keep_the_connection() -> None:

@@ -28,7 +28,7 @@ const resuming = new WeakSet() // the objects that `resumable` was called with
 const usingTokens = new WeakSet() // the same for `withToken`
 const authorizing = new WeakSet() // the same for `keepAuthorizing`
 const keptConnected = new WeakSet() // the same for `keepConnected`
-const positions = new WeakMap() // a channel of pusher-js -> { start, isSent, id, isIssued }
+const positions = new WeakMap() // a channel of pusher-js -> { start, isSent, key, id, isIssued }
 
 function positionOf(channel) {
   if (!positions.has(channel)) positions.set(channel, { start: 'now', isSent: false, id: undefined, isIssued: false })
@@ -96,11 +96,11 @@ export function lastEventId(channel) {
  * @returns the same object
  */
 export function withToken(pusher, fetchToken) {
-  const { config, connection } = pusher
+  const { connection } = pusher
   if (typeof fetchToken !== 'function') {
     throw new TypeError(`fetchToken of withToken must be a function, got ${typeof fetchToken}`)
   }
-  if (!config.channelAuthorizer) throw new TypeError('withToken needs pusher-js 7.1 or later')
+  if (!pusher.config.channelAuthorizer) throw new TypeError('withToken needs pusher-js 7.1 or later')
   usingTokens.add(pusher)
   // An asker is a channel, or `pusher.user`.
   let unanswered = new WeakMap() // by asker: the token that it has sent
@@ -139,15 +139,18 @@ export function withToken(pusher, fetchToken) {
     if (mayHelp || asker.subscriptionCancelled) askAgain(asker)
   }
 
-  // pusher-js reads its own id from `channel_data`. Nodes take the member from the token.
-  const askBackend = config.channelAuthorizer
-  config.channelAuthorizer = (asked, done) => {
-    const name = asked.channelName
-    if (name.startsWith('private-encrypted-')) return askBackend(asked, done)
-    const member = (user_id) => name.startsWith('presence-') && { channel_data: JSON.stringify({ user_id }) }
-    authorize(pusher.channel(name), member, done)
-  }
-  config.userAuthenticator = (_, done) => authorize(pusher.user, (id) => ({ user_data: JSON.stringify({ id }) }), done)
+  onEachConfig(pusher, (config) => {
+    tokens.forget() // another app has another secret
+    const askBackend = config.channelAuthorizer
+    config.channelAuthorizer = (asked, done) => {
+      const name = asked.channelName
+      if (name.startsWith('private-encrypted-')) return askBackend(asked, done)
+      // pusher-js reads its own id from `channel_data`. Nodes take the member from the token.
+      const member = (user_id) => name.startsWith('presence-') && { channel_data: JSON.stringify({ user_id }) }
+      authorize(pusher.channel(name), member, done)
+    }
+    config.userAuthenticator = (_, done) => authorize(pusher.user, (id) => ({ user_data: JSON.stringify({ id }) }), done)
+  })
 
   connection.bind('message', ({ event, channel, data }) => {
     const asker = channel ? pusher.channel(channel) : pusher.user
@@ -191,9 +194,13 @@ class TokenSource {
         this.waiting.clear() // pusher-js asks again for the next connection
         this.cancelPlan()
       }
-      if (current === 'disconnected') this.token = this.request = undefined // the next user may be another
+      if (current === 'disconnected') this.forget() // the next user may be another
       if (current === 'connected' && this.token) this.planRenewal(this.token)
     })
+  }
+
+  forget() {
+    this.token = this.request = undefined
   }
 
   /** Calls `done(error, token)`, at once if there is a token. */
@@ -338,7 +345,9 @@ function keepPositions(pusher) {
         user = data.channel
       }
       const position = positionOf(find(data.channel) || {})
-      position.isSent = true
+      // After `switchCluster` to another app, the channel is another channel with the same name.
+      if (position.isSent && position.key !== pusher.key) Object.assign(position, { start: 'now', id: undefined, isIssued: false })
+      Object.assign(position, { isSent: true, key: pusher.key })
       const resumed = { since: position.id ?? position.start, was: sockets.slice(-8) }
       // A node has checked the `since` of `withHistory` before its confirmation. A restarted one could not vouch for it.
       const isConfirmed = position.id !== undefined
@@ -418,17 +427,30 @@ function onEachConnection(connection, begin) {
   beginIfNew()
 }
 
+/** Calls `change` with pusher-js' configuration, and again whenever `switchCluster` has replaced it. */
+function onEachConfig(pusher, change) {
+  const { switchCluster } = pusher
+  change(pusher.config)
+  if (!switchCluster) return // older versions of pusher-js lack it
+  pusher.switchCluster = (options) => {
+    switchCluster.call(pusher, options)
+    change(pusher.config)
+  }
+}
+
 /** Repeats the failed auth requests of all channels, and of the sign-in. pusher-js would wait for the next connection. */
 function keepAllAuthorizing(pusher) {
-  const { channels, config, connection, user } = pusher
+  const { channels, connection, user } = pusher
   const { add } = channels
   channels.add = (...given) => keepAuthorizing(add.apply(channels, given))
   pusher.allChannels().forEach(keepAuthorizing)
 
-  const authenticate = config.userAuthenticator
-  if (!authenticate || usingTokens.has(pusher)) return
   const requests = new AuthRequests(connection, () => !user.user_data, () => user._signin())
-  config.userAuthenticator = (asked, done) => requests.send((answer) => authenticate(asked, answer), done)
+  onEachConfig(pusher, (config) => {
+    const authenticate = config.userAuthenticator
+    if (!authenticate || usingTokens.has(pusher)) return
+    config.userAuthenticator = (asked, done) => requests.send((answer) => authenticate(asked, answer), done)
+  })
 }
 
 /** Repeats the failed auth requests of one channel, and returns it. */
