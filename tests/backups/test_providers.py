@@ -129,6 +129,14 @@ def test_a_bucket_that_only_the_endpoint_names_is_explained(s3, settings):
         put(replace(settings, to="s3://site", endpoint=f"{s3.url}/{BUCKET}"))
 
 
+def test_a_truncated_listing_without_a_token_is_an_error(s3, settings):
+    put(settings)
+    put(settings, day=1)
+    s3.listed_max = 1
+    with pytest.raises(BackupError, match="truncated the listing"):
+        days(settings)
+
+
 def test_a_listing_may_take_longer_than_a_dead_endpoint_gets(s3, settings, monkeypatch):
     put(settings)
     monkeypatch.setattr(limits, "S3_PROBE_TIMEOUT_S", 2)

@@ -24,6 +24,7 @@ class MockS3(ThreadingHTTPServer):
     proxy_path = ""
     lists_at_any_key = False
     listing_s = 0
+    listed_max = 1000  # it truncates a longer listing, and offers no continuation token
     is_versioned = False
     shows_configuration = True
     lifecycle = ""
@@ -111,8 +112,9 @@ class _Handler(BaseHTTPRequestHandler):
         if "list-type" in query:
             asyncio.run(keep_up("a slow listing", s3.listing_s))
             keys = [key for key in s3.objects if key.startswith(query["prefix"])]
-            contents = [_xml("Contents", Key=key, Size=len(s3.objects[key])) for key in keys]
-            return 200, _xml("ListBucketResult", *contents, Name=BUCKET, IsTruncated="false")
+            contents = [_xml("Contents", Key=key, Size=len(s3.objects[key])) for key in sorted(keys)]
+            is_truncated = str(len(keys) > s3.listed_max).lower()
+            return 200, _xml("ListBucketResult", *contents[: s3.listed_max], Name=BUCKET, IsTruncated=is_truncated)
         if "uploads" in query:
             return 200, _xml("ListMultipartUploadsResult")
         if not s3.shows_configuration:

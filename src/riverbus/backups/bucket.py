@@ -22,7 +22,7 @@ from riverbus.backups.catalog import Backup, parse
 from riverbus.backups.destination import Destination
 from riverbus.backups.packing import Joined, chunks_of
 from riverbus.backups.s3_clients import Clients, Connector, Route
-from riverbus.backups.s3_errors import BAD_ANSWERS, FAILURES, NEEDS_VIRTUAL_HOST, code_of, reason_of
+from riverbus.backups.s3_errors import BAD_ANSWERS, FAILURES, NEEDS_VIRTUAL_HOST, IncompleteListing, code_of, reason_of
 from riverbus.backups.settings import S3_SCHEME, BackupError, Refused, Settings
 
 _WRONG_ROUTE = (*BAD_ANSWERS, exceptions.ConnectionClosedError)  # a proxy may hang up at an unknown path
@@ -162,6 +162,8 @@ class Bucket(Destination):
         for response in paginator.paginate(Bucket=self._bucket, Prefix=prefix, Delimiter="/", PaginationConfig=paging):
             if _LISTING_FIELDS.isdisjoint(response):  # botocore reads any XML as an empty listing
                 raise ResponseParserError("the answer is no listing")
+            if response.get("IsTruncated") and not response.get("NextContinuationToken"):  # botocore would just stop
+                raise IncompleteListing
             sizes |= {item["Key"].removeprefix(prefix): item["Size"] for item in response.get("Contents", ())}
         return sizes
 

@@ -36,6 +36,12 @@ _REFUSALS = {
 _SIGNATURE = re.compile(r"(?<=Signature=)\w+")
 
 
+class IncompleteListing(exceptions.BotoCoreError):  # type: ignore[misc]
+    """A listing that may lack the newest backups."""
+
+    fmt = "the server truncated the listing without a continuation token, so backups may be missing from it"
+
+
 def code_of(error: Exception) -> str:
     """Returns S3's code for an error, or "" if it has none."""
     return str(error.response.get("Error", {}).get("Code") or "") if isinstance(error, exceptions.ClientError) else ""
@@ -62,6 +68,8 @@ def reason_of(error: Exception, secrets: Iterable[str]) -> str:
             return "the destination must be s3://BUCKET/PREFIX, with a valid name of a bucket"
         case exceptions.InvalidRegionError() | exceptions.ProfileNotFound() | exceptions.PartialCredentialsError():
             return _plain(str(error), secrets)
+        case IncompleteListing():
+            return str(error)
         case ResponseParserError():
             return "it does not speak S3: check backup.endpoint and backup.addressing"
     return f"the connection failed ({type(error).__name__})"
