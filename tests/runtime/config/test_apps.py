@@ -87,6 +87,11 @@ def test_a_connection_s_channels_and_a_member_s_size_have_settings_with_bounds()
             configured({**ONE, **wrong})
 
 
+def test_a_rate_of_zero_does_not_limit_client_events() -> None:
+    (app,) = configured({**ONE, "client_events_per_second": 0}).apps
+    assert app.client_events_per_second == 1_000_000
+
+
 def test_an_app_has_limits() -> None:
     given = {"connections": 7, "connections_per_second": 6, "events_per_second": 5, "client_events_per_second": 4}
     (app,) = configured({**ONE, **given, "data": "100KiB"}).apps

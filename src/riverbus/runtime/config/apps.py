@@ -84,6 +84,8 @@ Key = Annotated[str, Field(pattern=r"^[A-Za-z0-9_\-]{1,64}$")]
 HookPattern = Annotated[str, Field(min_length=1, max_length=50), AfterValidator(event_pattern)]
 Origin = Annotated[str, _unless_stored("origins", origin_pattern)]
 NamePattern = Annotated[str, AfterValidator(name_pattern)]
+# 0 removes the limit. It becomes a rate that no client reaches, which nodes and edges of 0.8 understand too.
+ClientRate = Annotated[int, Field(ge=0), AfterValidator(lambda rate: rate or 1_000_000)]
 Retry = Annotated[int, BeforeValidator(parse_duration), Field(ge=0, le=24 * 3_600_000)]
 Grace = Annotated[int, BeforeValidator(parse_duration), Field(ge=0, le=60_000)]
 Data = Annotated[int, BeforeValidator(parse_bytes), Field(ge=1, le=100 * limits.KIB)]
@@ -140,7 +142,7 @@ class AppSection(Section):
     member_bytes: MemberBytes = limits.WEB_USER_BYTES_MAX
     channels_per_connection: int = Field(default=limits.WEB_CHANNELS_MAX, ge=1, le=limits.WEB_CHANNELS_HIGHEST)
     data: Data = limits.WEB_EVENT_BYTES_MAX
-    client_events_per_second: int = Field(default=limits.WEB_EVENTS_PER_SECOND, ge=1)
+    client_events_per_second: ClientRate = limits.WEB_EVENTS_PER_SECOND
     connections: int = Field(default=0, ge=0)
     connections_per_second: int = Field(default=0, ge=0)
     events_per_second: int = Field(default=0, ge=0)

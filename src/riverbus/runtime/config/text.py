@@ -64,7 +64,7 @@ _TAIL = """\
 # origins = ["https://*.example.com"]  # allowed websites; if omitted, browsers may connect from any origin
 # native_clients = false # when origins is set, also admit clients that are not browsers
 # client_events = false  # if true, subscribers of a private or presence channel may send events to it
-# client_events_per_second = 10  # rate limit for each client's events
+# client_events_per_second = 10  # rate limit for each client's events; 0 means no limit
 # open_history = ["presence-room.*"]  # private and presence channels whose subscribers may also read events from
 #                        # before they subscribed; each entry is a name, or a prefix followed by *; none if omitted
 # events_per_second = 0  # rate limit for events from backends, per node; 0 means no limit
