@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import signal
 from pathlib import Path
 
 import pytest
 import redis
 
+from riverbus.cli.serve import _reload_at_signal
+from riverbus.runtime.config.config import ConfigError, load
 from tests.kit.processes import free_listeners, read_line, riverbus, serving
+from tests.kit.waiting import until
 
 RULES = 'rules = "~* &* +@all"\n'
 OLD = '[history]\ncount = 20\n[[user]]\npassword = "one"\n[[user]]\nname = "eve"\npassword = "three"\n' + RULES
@@ -39,6 +43,12 @@ def test_users_rules_and_limits_are_taken_while_the_node_runs(tmp_path: Path) ->
         with pytest.raises(redis.AuthenticationError):
             redis.Redis(port=ports["resp"], username="eve", password="three").ping()
 
+        file.write_text(f"deep = {'[' * 1000}{']' * 1000}\n{NEW}")
+        process.send_signal(signal.SIGHUP)
+        while b"nested too deeply" not in read_line(process):
+            pass
+        assert default.ping()
+
         file.write_text(NEW.replace("count", "cuont"))
         refused = riverbus("config", "reload", "--data", str(tmp_path / "data"), code=1)
         assert b"keeps its old settings" in refused.stderr
@@ -47,3 +57,34 @@ def test_users_rules_and_limits_are_taken_while_the_node_runs(tmp_path: Path) ->
         answer = riverbus("config", "reload", "--data", str(tmp_path / "data")).stdout
         assert b"taken: history.count\n" in answer
         assert b"needs a restart: node.leave\n" in answer
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        *[f"[history]\ncount = {'[' * depth}{']' * depth}" for depth in (300, 1000)],
+        *[f"[history{'.a' * depth}]" for depth in (300, 3000)],
+        f"[history]\ncount = {'9' * 5000}",
+    ],
+    ids=len,
+)
+def test_extreme_files_are_configuration_errors(text, tmp_path):
+    (tmp_path / "riverbus.toml").write_text(text)
+    with pytest.raises(ConfigError):
+        load(tmp_path / "riverbus.toml", environ={})
+
+
+async def test_an_internal_error_of_a_reload_does_not_reach_the_event_loop():
+    def reload():
+        reloads.append(True)
+        raise KeyError
+
+    loop, reloads, unhandled = asyncio.get_running_loop(), [], []
+    loop.set_exception_handler(lambda _, context: unhandled.append(context))
+    _reload_at_signal(reload)
+    try:
+        signal.raise_signal(signal.SIGHUP)
+        await until(lambda: reloads, "the reload")
+    finally:
+        loop.remove_signal_handler(signal.SIGHUP)
+    assert not unhandled

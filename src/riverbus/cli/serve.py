@@ -10,7 +10,6 @@ The commands import the server's modules only when they run, so that `riverbus p
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
 import signal
 from collections.abc import Callable
@@ -155,6 +154,22 @@ def _given(flags: dict[str, Any]) -> dict[str, Any]:
     return {key: value for key, value in tree.items() if value not in (None, {})}
 
 
+def _reload_at_signal(reload: Callable[[], object]) -> None:
+    """Calls `reload` at each SIGHUP. An exception that reached the event loop would stop the process."""
+    from riverbus.runtime.admin import logs
+    from riverbus.runtime.config.config import ConfigError
+
+    def on_signal() -> None:
+        try:
+            reload()
+        except ConfigError:
+            pass  # `reload` has logged the problems
+        except Exception:  # noqa: BLE001 - no error of a reload may stop the process
+            logs.get("process").exception("the reload failed with an internal error")
+
+    asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, on_signal)
+
+
 def _stop_at_signal(event: str, stop: Callable[[], object]) -> None:
     from riverbus.runtime.admin import logs
 
@@ -189,11 +204,7 @@ def _run_node(config: Config, reread: Callable[[], Config]) -> None:
         if config.node.container:
             log.info("how to connect", **connection_hints(config))
 
-        def reload() -> None:
-            with contextlib.suppress(ConfigError):  # the node has logged the reason
-                node.reload()
-
-        asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, reload)
+        _reload_at_signal(node.reload)
         _stop_at_signal("the node stops", node.leave)
 
     async def until_signal() -> None:
@@ -296,7 +307,7 @@ async def _run_edge(config: Config, reread: Callable[[], Config]) -> None:
     log, loop = logs.get("process"), asyncio.get_running_loop()
     process = EdgeProcess(config, reread)
     loop.set_exception_handler(process.on_loop_exception)
-    loop.add_signal_handler(signal.SIGHUP, process.reload)
+    _reload_at_signal(process.reload)
     _stop_at_signal("the edge stops", process.leave)
     try:
         collector.fit_allocator(process.config)

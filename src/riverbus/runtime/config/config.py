@@ -196,6 +196,15 @@ def edge_problems(config: Config) -> list[str]:
 # --- reading it -------------------------------------------------------------------------------------------------------
 
 
+@contextmanager
+def _rejecting_deep_nesting() -> Iterator[None]:
+    try:
+        yield
+    except RecursionError:
+        raise ConfigError(["the configuration has arrays or tables that are nested too deeply"]) from None
+
+
+@_rejecting_deep_nesting()
 def load(
     path: Path | None = None,
     flags: Mapping[str, Any] | None = None,
@@ -232,6 +241,7 @@ def load(
     return config if check is edge_problems else _with_doubts(config, layers, variables)
 
 
+@_rejecting_deep_nesting()
 def upgrade_notes(path: Path | None, environ: Mapping[str, str] = os.environ) -> list[str]:
     """Returns the notes of upgrade.py for a node's settings, even if they are invalid. Raises ConfigError."""
     with _as_problem():
@@ -254,6 +264,7 @@ def _layers(
     return layers, _add_app(layers)
 
 
+@_rejecting_deep_nesting()
 def load_backup(
     path: Path | None = None, environ: Mapping[str, str] | None = None, to: str | None = None, keep: str | None = None
 ) -> Backup:
@@ -355,7 +366,7 @@ def _from_file(path: Path) -> dict[str, Any]:
         return tomllib.loads(read_text(path))
     except OSError as error:
         raise ConfigError([f"{path}: cannot be read: {error.strerror}"]) from None
-    except tomllib.TOMLDecodeError as error:
+    except ValueError as error:  # not only TOMLDecodeError: an integer may have too many digits
         raise ConfigError([f"{path}: is not TOML: {error}"]) from None
 
 
