@@ -26,7 +26,7 @@ def unidentified_subscribers_stay():
 
 
 def old_token_without_user_admits():
-    return patch.object(grants, "is_outdated", lambda *_: False)
+    return patch.object(grants, "outdated_reason", lambda *_: None)
 
 
 def identified_bystanders_reconnect():

@@ -8,8 +8,10 @@ import pytest
 from msgspec.structs import replace
 
 from riverbus import limits
+from riverbus.core.access.revocations import Revocations
 from riverbus.core.pusher import listeners
 from riverbus.core.pusher.signatures import sign
+from riverbus.core.pusher.withdrawals import withdraw
 from riverbus.core.sessions.access_lease import LEASE_S
 from riverbus.messages.pusher import BadRequest, Join, Pong, Quit, Renew
 from riverbus.messages.revocations import EVERYTHING, ONLY_TOKENS
@@ -199,34 +201,42 @@ def receives(site: Site, output: FakeOutput) -> bool:
 
 @either_scope
 @pytest.mark.parametrize("has_issued", [False, True])
-def test_only_a_url_that_was_signed_afterward_works(site, scope, has_issued) -> None:
+def test_only_a_url_that_was_issued_afterward_works(site, scope, has_issued) -> None:
     used = url(site, has_issued)
     stream = listen(site, used)
     site.home.advance(2.0)
-    unused = url(site, has_issued)
+    unused, longer = url(site, has_issued), url(site, has_issued, lifetime_s=3600)
     assert receives(site, stream)
     assert site.take(scope, at=site.home.engine) is None
     assert not receives(site, stream)
-    for old in (used, unused):
-        with pytest.raises(BadRequest, match="older than a ban or removal"):
+    for old in (used, unused, longer):
+        with pytest.raises(BadRequest, match="older than a ban or removal" if has_issued else "when it was issued"):
             listen(site, old)
-    assert receives(site, listen(site, url(site, has_issued)))
+    assert receives(site, listen(site, url(site, has_issued=True)))
 
 
-def test_an_undated_url_is_rejected_if_its_age_cannot_be_told(site) -> None:
-    unused = url(site, has_issued=False)
-    site.take(TEAM)
-    with pytest.raises(BadRequest, match="older than a ban or removal"):
-        listen(site, unused)
-
-
-def test_a_long_lived_url_does_not_return_when_the_row_of_the_removal_expires(site) -> None:
+@either_scope
+def test_an_undated_url_stays_rejected_after_the_withdrawal_has_expired_and_the_table_was_reloaded(site, scope) -> None:
     old = url(site, has_issued=False, lifetime_s=10 * limits.TOKEN_TTL_S_MAX)
-    listen(site, old)
-    site.take(TEAM)
-    assert site.core.view.revocations.expire(site.now_s + 2 * limits.TOKEN_TTL_S_MAX, 5) == 1
-    with pytest.raises(BadRequest, match="older than a ban or removal"):
-        listen(site, old)
+    site.take(scope)
+    table, reloaded = site.core.view.revocations, Revocations()
+    assert table.expire(site.now_s + 9 * limits.TOKEN_TTL_S_MAX, 5) == 1
+    reloaded.merge(table.frozen())
+    channels = listeners.admit(
+        site.core.pusher.tokens, APP, [TEAM], listeners.Credentials(old, [old["auth"]], ""), site.now_s
+    )
+    with pytest.raises(BadRequest, match="when it was issued"):
+        listeners.check_removals(reloaded, channels)
+
+
+def test_an_undated_url_survives_a_revocation_of_tokens_and_the_bans_of_other_apps(site) -> None:
+    old = url(site, has_issued=False)
+    site.take(ONLY_TOKENS)
+    outcomes: list[object] = []
+    withdraw(site.home.engine.pusher, replace(APP, id="other"), "ann", EVERYTHING, 0, outcomes.append)
+    site.home.advance(2.0)
+    assert outcomes == [None]
+    assert receives(site, listen(site, old))
 
 
 def test_the_time_of_issue_is_signed_and_limits_the_lifetime(site) -> None:

@@ -4,7 +4,8 @@ A row rejects the tokens that were issued to a user up to a given second. That t
 the table can be merged in any order.
 
 A row is never evicted to free space. It is removed only when all affected tokens have expired, which takes one day. If
-an app's identity provider issues longer-lived tokens, a second row is written for them (`long_term`).
+an app's identity provider issues longer-lived tokens, a second row is written for them (`long_term`). One row
+for each app that has withdrawn access is permanent (core/pusher/signed_urls.py).
 
 A *withdrawal* is a row that removes a user's access to one channel or to everything. Each withdrawal also has a
 revocation number (`stamp`) that is higher than all previous numbers. A process uses that number to determine, without a

@@ -59,10 +59,6 @@ def keep(session: WebSession, name: str, grant: Grant) -> None:
     if not _has(session, name) or (held is not None and held.user == grant.user):
         session.grants[name] = grant
         _watch_expiry(session, grant)
-    if grant.claims.iat == signed_urls.UNDATED:
-        lifetimes_s = session.pusher.holders.url_lifetimes_s
-        lifetime_s = int(grant.claims.exp) - session.backend.wall_ms() // 1000
-        lifetimes_s[grant.app_id] = max(lifetime_s, lifetimes_s.get(grant.app_id, 0))
 
 
 def _watch_expiry(session: WebSession, grant: Grant) -> None:
@@ -167,25 +163,28 @@ def is_removed(table: Revocations, grant: Grant | None, name: str) -> bool:
     return grant is not None and grant.is_revoked(table, (name,))
 
 
-def is_outdated(table: Revocations, grant: Grant | None, name: str) -> bool:
-    """True if a token or signed URL names no user, and may be older than a ban or a removal from this channel."""
-    if grant is None or not table.stamp or grant.user is not None:
-        return False
-    scopes = name, EVERYTHING
+def outdated_reason(table: Revocations, grant: Grant | None, name: str) -> Reason | None:
+    """Returns a reason if a token or signed URL names no user, and may predate a ban or a removal from this channel."""
+    if grant is None or grant.user is not None:
+        return None
     if grant.claims.iat == signed_urls.UNDATED:
-        return any(signed_urls.may_predate_withdrawal(table, grant, scope) for scope in scopes)
+        return Cause.SSE_ISSUED_MISSING() if signed_urls.rejects_undated(table, grant.app_id) else None
+    if not table.stamp:
+        return None
+    scopes = name, EVERYTHING
     issued_s = int(grant.claims.iat) + (0 if grant.provider is None else grant.provider.rules.backdated_s)
     rows = [(grant.app_id, issued_s)]
     if grant.claims.exp - issued_s > limits.TOKEN_TTL_S_MAX:
         rows.append(long_term(grant.app_id, issued_s))
-    return any(second <= table.last_withdrawal(app_id, scope)[1] for app_id, second in rows for scope in scopes)
+    is_older = any(second <= table.last_withdrawal(app_id, scope)[1] for app_id, second in rows for scope in scopes)
+    return Cause.AUTH_OUTDATED() if is_older else None
 
 
 def withdrawal_of(table: Revocations, grant: Grant, name: str) -> Reason | None:
     """Returns why a token has lost a channel that it covers, or None."""
     if is_removed(table, grant, name):
         return Cause.USER_REMOVED(channel=name)
-    return Cause.AUTH_OUTDATED() if is_outdated(table, grant, name) else None
+    return outdated_reason(table, grant, name)
 
 
 def private_channel_of(app: App, key: bytes) -> str | None:

@@ -108,8 +108,9 @@ def check_removals(table: Revocations, channels: Admitted) -> None:
 
     It is also raised if a credential without a user must be replaced.
     """
-    if any(grants.is_outdated(table, grant, name) for name, grant in channels.grants.items()):
-        raise BadRequest(Cause.AUTH_OUTDATED())
+    for name, grant in channels.grants.items():
+        if reason := grants.outdated_reason(table, grant, name):
+            raise BadRequest(reason)
     names = [name for name in channels.grants if name != channels.whole]
     if all(grants.is_removed(table, channels.grants[name], name) for name in names):
         raise BadRequest(Cause.USER_REMOVED(channel=names[0]))

@@ -3,10 +3,9 @@
 A signed URL is treated like a token without a user, so a withdrawal invalidates all URLs for the channel that were
 signed earlier. That is exact for a URL that states its time of issue.
 
-Without `issued`, only the expiry time tells an old URL from a new one. Each process therefore records the longest
-lifetime that it has seen in an app's URLs. After a withdrawal, the latest expiry time that an existing URL can have is
-stored in a second row of the revocation table, and only URLs that expire later are accepted. If that row is missing,
-because it is still being written or no such URL was seen, all URLs without `issued` are rejected.
+A URL without `issued` can never prove that it is newer than a withdrawal, because a backend produces the same bytes
+whether it signs a long-lived URL early or a short-lived URL late. An app's first ban or removal therefore writes a
+permanent row to the revocation table, which rejects all of the app's undated URLs (docs/decisions/0065).
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from riverbus import limits
-from riverbus.commands import WithdrawAccess
+from riverbus.commands import RevokeTokens
 from riverbus.core.access.revocations import Revocations, derived_id
 from riverbus.core.access.tokens import Grant
 from riverbus.core.pusher.signatures import auth_refusal, signer_of
@@ -26,8 +25,8 @@ if TYPE_CHECKING:
     from riverbus.messages.pusher import App
 
 UNDATED = -1  # the `iat` of a URL without `issued`
-_LATEST_S = 2**53  # later expiry times count as this one, so that they fit into a row
-_ROWS = "~"  # marks the app id of the rows with expiry times
+_LATEST_S = 2**53  # a time that never comes; later expiry times count as this one
+_ROWS = "~"  # marks the app id of the row that rejects undated URLs
 
 
 def grant_of(app: App, name: str, query: Mapping[str, str], now_s: float) -> Grant | Reason:
@@ -46,13 +45,11 @@ def grant_of(app: App, name: str, query: Mapping[str, str], now_s: float) -> Gra
     return Grant(app.id, secret, Claims(issued_s, expires_s, rights=Rights(subscribe=(name,), history=(name,))))
 
 
-def row_for(app_id: str, scope: str, expire_s: int) -> WithdrawAccess:
-    """Returns the row that rejects the undated URLs that expire up to `expire_s`, and admits all others again."""
-    return WithdrawAccess(derived_id(_ROWS, app_id), "", expire_s, scope)
+def row_against_undated(app_id: str) -> RevokeTokens:
+    """Returns the row that rejects an app's URLs without `issued`. The row never expires."""
+    return RevokeTokens(derived_id(_ROWS, app_id), "", _LATEST_S)
 
 
-def may_predate_withdrawal(table: Revocations, grant: Grant, scope: str) -> bool:
-    """True if an undated URL may have been signed before the last withdrawal of this scope from any user."""
-    withdrawn, _ = table.last_withdrawal(grant.app_id, scope)
-    stamp, expire_s = table.last_withdrawal(derived_id(_ROWS, grant.app_id), scope)
-    return stamp < withdrawn or grant.claims.exp <= expire_s
+def rejects_undated(table: Revocations, app_id: str) -> bool:
+    """True if the app has ever banned or removed a user."""
+    return table.refuses(derived_id(_ROWS, app_id), "", UNDATED)

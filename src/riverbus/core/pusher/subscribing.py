@@ -351,8 +351,8 @@ def _refusal(session: WebSession, wanted: Join, channel: bytes, grant: Grant | R
             return Cause.TOKEN_LACKS_CHANNEL(channel=name)
         if grant.user is None and name.startswith(_PRESENCE):
             return Cause.TOKEN_USER_MISSING(purpose="a presence channel")
-        if grants.is_outdated(session.backend.view.revocations, grant, name):
-            return Cause.AUTH_OUTDATED()
+        if outdated := grants.outdated_reason(session.backend.view.revocations, grant, name):
+            return outdated
     elif name.startswith(PRIVATE):
         texts = _signed_texts(session.socket_id, wanted)
         if not any(session.accepts(wanted.auth, text) for text in texts):

@@ -78,7 +78,6 @@ class AccessHolders:
         # By app id and user. Most users have one connection, and a list takes a third of a dict's memory.
         self._holders = defaultdict[str, dict[str, list[AccessHolder]]](dict)
         self.apps_with_tokens: set[str] = set()  # the ids of the apps whose tokens this process has accepted
-        self.url_lifetimes_s: dict[str, int] = {}  # by app id: the longest of its undated URLs (signed_urls.py)
 
     def add(self, app_id: str, user: str, holder: AccessHolder) -> None:
         self._holders[app_id].setdefault(user, []).append(holder)

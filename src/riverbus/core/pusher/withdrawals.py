@@ -3,7 +3,7 @@
 A withdrawal has three steps:
 
 1. The call writes a row to the revocation table in shard 0. Each process ends the user's access when it receives the
-   row (user_connections.py).
+   row (user_connections.py). An app's first ban or removal is preceded by the row of signed_urls.py.
 2. The call waits until every process has received the row, or can no longer serve clients
    (core/sessions/confirmations.py).
 3. If the app uses tokens or signed URLs, the response is delayed until the next second begins. Their timestamps have a
@@ -72,8 +72,21 @@ class _WithdrawalCall:
             users.terminate(self._backend, app, user, self._confirm)
         elif scope == ONLY_TOKENS:
             grants.write_revocation(self._backend, app, RevokeTokens(app.id, user, until_s), self._on_row)
+        elif signed_urls.rejects_undated(self._backend.view.revocations, app.id):
+            self._write_withdrawal(until_s)
+        else:  # this row comes first, so that a stream that the withdrawal ends cannot be opened again
+            row = signed_urls.row_against_undated(app.id)
+            submit_one(self._backend, USERS_SHARD, row, partial(self._on_undated_row, until_s))
+
+    def _on_undated_row(self, until_s: int, write: object) -> None:
+        if _failure_of(write) is None:
+            self._backend.schedule(self._backend.time(), partial(self._write_withdrawal, until_s))
         else:
-            grants.write_revocation(self._backend, app, WithdrawAccess(app.id, user, until_s, scope), self._on_row)
+            self._on_row(write)
+
+    def _write_withdrawal(self, until_s: int) -> None:
+        row = WithdrawAccess(self._app.id, self._what.user, until_s, self._what.scope)
+        grants.write_revocation(self._backend, self._app, row, self._on_row)
 
     def _on_row(self, write: object) -> None:
         self._outcome = _failure_of(write)
@@ -90,19 +103,10 @@ class _WithdrawalCall:
             self._done(error)
 
     def _on_confirmed(self, found: Findings) -> None:
-        if found.urls_expire_s and self._what.has_row:
-            self._next_second_at = max(self._next_second_at, self._backend.time() + 1 + limits.WITHDRAWAL_SKEW_S)
-            row = signed_urls.row_for(self._app.id, self._what.scope, found.urls_expire_s)
-            submit_one(self._backend, USERS_SHARD, row, partial(self._finish, found))
-        else:
-            self._finish(found, None)
-
-    def _finish(self, found: Findings, last_write: object) -> None:
-        outcome = self._outcome or _failure_of(last_write)
         answer_at = self._backend.time()
-        if outcome is None and found.has_tokens and self._app.ban_waits is not False:
+        if self._outcome is None and found.has_tokens and self._app.ban_waits is not False:
             answer_at = max(answer_at, self._next_second_at)
-        self._backend.schedule(answer_at, partial(self._done, outcome))
+        self._backend.schedule(answer_at, partial(self._done, self._outcome))
 
 
 def _failure_of(write: object) -> Outcome:
@@ -115,7 +119,4 @@ def on_confirming(pusher: PusherService, what: Withdrawal) -> Findings:
     """Does this process's part of a withdrawal, after the process has tried to catch up with the log."""
     if not what.has_row:
         pusher.withdraw(what.app_id, what.user, what.scope)
-    found = Findings(what.app_id in pusher.holders.apps_with_tokens)
-    if what.scope != ONLY_TOKENS and (lifetime_s := pusher.holders.url_lifetimes_s.get(what.app_id)):
-        found.urls_expire_s = pusher.registry.backend.wall_ms() // 1000 + lifetime_s
-    return found
+    return Findings(what.app_id in pusher.holders.apps_with_tokens)

@@ -57,7 +57,6 @@ class Findings(msgspec.Struct):
     """What the processes know about the credentials of a withdrawal's app."""
 
     has_tokens: bool
-    urls_expire_s: int = 0  # see core/pusher/signed_urls.py
 
 
 class _Confirmation(Findings, kw_only=True):
@@ -70,7 +69,6 @@ class _Confirmation(Findings, kw_only=True):
 
     def include(self, name: str, other: _Confirmation) -> None:
         self.has_tokens |= other.has_tokens
-        self.urls_expire_s = max(self.urls_expire_s, other.urls_expire_s)
         self.unconfirmed |= {f"{name}/{part}" if part else name: why for part, why in other.unconfirmed.items()}
         self.confirmed += other.confirmed
 
@@ -191,7 +189,7 @@ class Confirmations:
         error = yield from awaiting(self._node, self._access_lease.renew)
         findings = self.on_withdrawal(what)
         unconfirmed = {} if error is None else {"": "it could not catch up with the log"}
-        return _Confirmation(findings.has_tokens, findings.urls_expire_s, unconfirmed=unconfirmed)
+        return _Confirmation(findings.has_tokens, unconfirmed=unconfirmed)
 
 
 def _seconds_left(answer: _Confirmation) -> float:
