@@ -80,6 +80,54 @@ def test_a_node_that_is_cut_off_sends_all_listeners_away_and_is_not_advertised(w
     assert not rules_broken(world)
 
 
+@pytest.mark.parametrize("fault", ["kill", "pause"])
+@pytest.mark.parametrize("at", range(3))
+def test_a_node_never_names_itself_once_it_has_lost_the_quorum(world, at, fault):
+    node = world.nodes[at]
+    asking = Caller(node)
+    for other in world.nodes:
+        if other is not node:
+            getattr(other, fault)()
+    assert world.clock.run_for(3.0, node.engine.is_unfit)
+    own = f"10.0.0.{node.id}"
+    for _ in range(30):
+        assert own not in f"{asking.do(MASTER)} {asking.do('CLUSTER SLOTS')}"
+        world.clock.run_for(limits.TICK_S)
+
+
+def test_a_node_that_has_reached_no_peer_since_its_start_refuses_to_list_slots(world):
+    node = world.nodes[0]
+    world.network.cut(world.network.ways_of([node.id]))
+    world.clock.run_for(3.0)
+    node.engine.membership.addresses._known.clear()
+    assert "CLUSTERDOWN" in str(Caller(node).do("CLUSTER SLOTS"))
+
+
+def test_a_brief_loss_of_the_quorum_announces_no_failover(world):
+    watching = [Caller(node, "SUBSCRIBE +switch-master") for node in world.nodes]
+    for node in world.nodes:
+        Caller(node).do(MASTER)
+    master = advertised_by(world.nodes[0])[0]
+    (node,) = [each for each in world.nodes if each.id == master]
+    others = [each for each in world.nodes if each is not node]
+    for other in others:
+        other.pause()
+    world.clock.run_for(limits.ADVERTISED_SILENT_S + 2 * limits.TICK_S)
+    assert master not in advertised_by(node)
+    for other in others:
+        other.resume()
+    world.clock.run_for(3.0)
+    assert "mymaster" not in str([each.replies for each in watching])
+
+
+def test_a_worker_of_a_node_that_is_cut_off_knows_no_master(world):
+    worker = world.gateways[0]
+    asking = Caller(worker)
+    world.network.cut(world.network.ways_of([worker.parent.id]))
+    world.clock.run_for(3.0)
+    assert asking.do(MASTER) is None
+
+
 def test_a_worker_follows_its_node_and_edges_keep_their_subscribers(world):
     worker, *edges = world.gateways
     leaving = listeners_at(worker)

@@ -428,7 +428,8 @@ class Engine(CoreBase):
         self.await_read_index(numbers, done, is_strict=True)
 
     def topology(self) -> Topology:
-        return self.membership.addresses.now(self._contact, self.registry.listeners.are_unwanted)
+        sends_away = self.registry.listeners.are_unwanted
+        return self.membership.addresses.now(self._contact, sends_away, is_cut_off=not self.turns.has_majority)
 
     def peer_nodes(self) -> Sequence[int]:
         return self.members.peers

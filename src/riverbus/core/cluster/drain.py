@@ -169,8 +169,9 @@ class ClientAddresses:
         self._known: dict[int, NodeAddress] = {}  # the last address of each peer that has served
         self._last_leader = 0  # it stays first during an election, so that clients move only once
 
-    def now(self, contact: PeerReachability, sends_away: bool) -> Topology:
-        """Returns the nodes that serve now. This node is left out if it stops or `sends_away`, unless it is alone."""
+    def now(self, contact: PeerReachability, sends_away: bool, is_cut_off: bool) -> Topology:
+        """Returns the nodes that serve now. This node is left out if it stops or cannot deliver, unless it is alone."""
+        cannot_deliver = sends_away or is_cut_off
         facts = self._agreement.facts
         serving = self._successors.at(Stage.SERVES)
         others = [it for it in serving if it in facts and contact.silent_ticks.get(it, 0) <= _ADVERTISED_TICKS]
@@ -180,8 +181,8 @@ class ClientAddresses:
             others = [peer for peer in others if peer not in learners or peer in leaders]  # a demoted one may yet lead
         found = [each for peer in others if (each := _address_of(peer, facts[peer])).port]
         self._known |= {each.node: each for each in found}
-        fallbacks = self._out_of_reach(contact) if sends_away and not found else []
-        if not (self._drain.is_asked or sends_away) or not found:
+        fallbacks = self._out_of_reach(contact) if cannot_deliver and not found else []
+        if not (self._drain.is_asked or cannot_deliver) or not found:
             found.append(_address_of(self._node, facts[self._node]))
         found.sort(key=self._rank)
         if len(leaders) == 1 and self._shards[0].read_indexes.uses_leases:
@@ -194,7 +195,7 @@ class ClientAddresses:
             for each in found
             if (address := facts[each.node].sentinel_address)
         ]
-        return Topology(self._node, found, leaders, is_majority, sentinels, fallbacks)
+        return Topology(self._node, found, leaders, is_majority, sentinels, fallbacks, is_cut_off)
 
     def _rank(self, address: NodeAddress) -> tuple[bool, int, int]:
         return address.node in self._members.learners, self._agreement.started_ms(address.node), address.node

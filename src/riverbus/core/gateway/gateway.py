@@ -436,7 +436,8 @@ class Gateway(CoreBase):
 
     def topology(self) -> Topology:
         pulse = self._pulse
-        return Topology(self.home or -1, [NodeAddress(*each) for each in pulse.nodes], pulse.leaders, pulse.is_majority)
+        nodes = [NodeAddress(*each) for each in pulse.nodes]
+        return Topology(self.home or -1, nodes, pulse.leaders, pulse.is_majority, is_cut_off=pulse.is_cut_off)
 
     def peer_nodes(self) -> Sequence[int]:
         return [node for node, _, _ in self._pulse.nodes if node not in (0, self.home)]

@@ -10,7 +10,8 @@ address.
 Redis Sentinel clients are directed to the first node in `ClientAddresses` (core/cluster/drain.py).
 
 A node that cannot deliver (core/observe/fitness.py) is in no reply. If it reaches no better node, it tells Sentinel
-clients that it knows no master, and shows Redis Cluster clients the nodes that it has lost contact with.
+clients that it knows no master, and shows Redis Cluster clients the nodes that it has lost contact with. It cannot
+tell whether those nodes are frozen or beyond a partition, and in the second case they are where the clients must go.
 """
 
 from __future__ import annotations
@@ -55,7 +56,13 @@ def _topology(session: Session) -> Topology:
 def knows_master(session: Session) -> bool:
     """False if this node cannot deliver, and reaches no node that can. A client should then ask another Sentinel."""
     topology = session.backend.topology()
-    return not (session.registry.listeners.are_unwanted and topology.nodes[0].node == topology.node)
+    return not (_is_unfit(session, topology.nodes[0]) or (topology.is_cut_off and not topology.is_majority))
+
+
+def _is_unfit(session: Session, node: NodeAddress) -> bool:
+    """True if `node` is this node, and cannot deliver. A topology lists such a node only for lack of any other."""
+    topology = session.backend.topology()
+    return node.node == topology.node and (session.registry.listeners.are_unwanted or topology.is_cut_off)
 
 
 def _groups(session: Session) -> list[Leading]:
@@ -91,6 +98,8 @@ def cluster(session: Session, command: Cluster) -> Reply:
             return _info(session)
         case "myid" | "myshardid":
             return _own_id(session)
+        case "nodes" | "slots" | "shards" if _is_unfit(session, _topology(session).nodes[0]):
+            return _NO_MASTER
         case "nodes":
             return _nodes(session)
         case "slots":

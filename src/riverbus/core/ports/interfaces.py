@@ -177,6 +177,7 @@ class Topology(NamedTuple):
     sentinels: Sequence[NodeAddress] = ()  # the Sentinel ports of the `nodes` that have such a port
     # If `nodes` is only this node although it cannot deliver: the unreachable nodes, which may well have a quorum.
     fallbacks: Sequence[NodeAddress] = ()
+    is_cut_off: bool = False  # this process reaches no quorum at the moment
 
     @property
     def advertised(self) -> list[NodeAddress]:

@@ -362,7 +362,8 @@ class Registry(Delivery):
         self.stored_users.on_tick()
         self.listeners.on_tick()
         topology = self.backend.topology()
-        self.masters.poll(topology.advertised[0])
+        if self.listeners.are_unwanted or not topology.is_cut_off:  # a brief loss of the quorum is not a failover
+            self.masters.poll(topology.advertised[0])
         if not topology.is_led:  # this node may miss writes, so it cannot send invalidations for them
             for session in self.by_id.values():
                 if session.tracking is not None:
