@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import resource
 import secrets
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
 import structlog
@@ -118,9 +118,11 @@ class GatewayDriver(Process):
 
         `others` are the addresses that can take them. None: a load balancer knows some, behind the same address.
         """
-        draining = [send_away(self.clients, others, self.config.resp)]
+        redis = self.loop.create_task(send_away(self.clients, others, self.config.resp))
+        draining: list[Awaitable[None]] = [redis]
         if others is None or others():
-            draining.append(self.pusher.send_away(self.config.http.drain / 1000, self.config.http.drain_delay / 1000))
+            http = self.config.http
+            draining.append(self.pusher.send_away(http.drain / 1000, http.drain_delay / 1000, redis))
         await asyncio.gather(*draining)
 
     async def close(self) -> None:

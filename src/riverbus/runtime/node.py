@@ -11,7 +11,7 @@ An internal error, such as a broken invariant or a failed disk, stops the proces
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from random import Random, SystemRandom
 from typing import Any
@@ -307,10 +307,12 @@ class Node(AdminNode):
 
     async def _send_away(self, engine: Engine) -> None:
         assert self.clients is not None
-        draining = [send_away(self.clients, lambda: self._other_addresses(engine), self.config.resp)]
+        redis = self.loop.create_task(send_away(self.clients, lambda: self._other_addresses(engine), self.config.resp))
+        draining: list[Awaitable[None]] = [redis]
         if self.pusher is not None and self._other_addresses(engine):
             http = self.config.http
-            draining += [self.pusher.send_away(http.drain / 1000, http.drain_delay / 1000), self._edges.send_away()]
+            draining.append(self.pusher.send_away(http.drain / 1000, http.drain_delay / 1000, redis))
+            draining.append(self._edges.send_away())
         if self.workers is not None:
             draining.append(self.workers.drain(lambda: self._other_addresses(engine)))
         await asyncio.gather(*draining)

@@ -7,14 +7,16 @@ import json
 import os
 import signal
 import ssl
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 from websockets.exceptions import ConnectionClosed
 
 from riverbus.conformance.redis.server import Client, Refused
-from tests.kit.cluster import KEEP_EVERYTHING, make_cluster, running, supervised
-from tests.kit.waiting import until
+from tests.kit.cluster import KEEP_EVERYTHING, READY_S, make_cluster, running, supervised
+from tests.kit.deadlines import within
+from tests.kit.waiting import pace, until
 from tests.runtime.certificates import Authority
 from tests.runtime.workers.servers import app, clients_of, hear, is_alive, join, reload
 
@@ -109,6 +111,33 @@ async def test_workers_do_tls_and_take_new_certificates_and_users(tmp_path: Path
         assert {line.get("worker") for line in lines if "certificate was read" in line["event"]} == {None, 1, 2}
         assert await node.stop() == 0
         assert not any(map(is_alive, node.workers().values()))
+
+
+@pytest.mark.parametrize("workers", [0, 2])
+async def test_with_a_drain_delay_a_node_answers_checks_until_redis_clients_have_left(tmp_path: Path, workers) -> None:
+    """HAProxy would take a closed port for a dead node, and cut off the commands of the remaining clients."""
+    cluster = make_cluster(tmp_path, 3, config=f'{app(1)}[http]\ndrain_delay = "10ms"\n', workers=0)
+    node = cluster.node(1)
+    node.arguments[-1] = str(workers)
+
+    async def is_ready() -> bool:
+        reader, writer = await asyncio.open_connection("127.0.0.1", node.http_port)
+        with closing(writer):
+            writer.write(b"GET /ready HTTP/1.1\r\nHost: bus\r\n\r\n")
+            return {b"200": True, b"503": False}[(await reader.readline()).split()[1]]
+
+    async with supervised(cluster), clients_of(node) as clients:
+        client = clients.redis()
+        assert client("MULTI") == "OK"  # a stopping node waits for the end of a transaction
+        stopping = asyncio.create_task(node.stop())
+        async with within(READY_S):
+            while await is_ready():
+                await pace(0.05)
+        for _ in range(5):
+            await pace(0.1)
+            assert not await is_ready()
+        assert client("EXEC") == []
+        assert await stopping == 0
 
 
 async def test_a_node_that_stops_drains_the_clients_of_its_workers(tmp_path: Path) -> None:

@@ -67,13 +67,13 @@ backend riverbus
     default-server ssl
 {writers}
 
-# Redis clients. Their TLS passes through. The check is slower, so that a stopping node can finish their commands.
+# Redis clients. Their TLS passes through. A stopping node answers the check until they have left.
 listen redis
     bind :6379
     mode tcp
     option httpchk GET /ready?allow=full-disks
     http-check expect status 200 error-status L7OKC
-    default-server check check-ssl inter 1s fastinter 3s fall 2 rise 1 on-marked-down shutdown-sessions
+    default-server check check-ssl inter 1s fastinter 50ms fall 2 rise 1 on-marked-down shutdown-sessions
 {redis}
 """
 

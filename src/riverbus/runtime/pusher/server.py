@@ -11,7 +11,7 @@ import asyncio
 import re
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from math import inf
 from random import randrange
@@ -167,17 +167,19 @@ class PusherServer:
         """Listens for web clients and backends, and returns the bound address. Raises OSError."""
         return await self.http.start(address, certificates, is_shared, balancers)
 
-    async def send_away(self, drain_s: float, delay_s: float = 0) -> None:
+    async def send_away(self, drain_s: float, delay_s: float = 0, redis_drain: Awaitable[None] | None = None) -> None:
         """Stops accepting clients, and disconnects the present ones over `drain_s`. They reconnect at once.
 
         A `delay_s` means that a proxy polls /ready. The check then fails for that long first, because a proxy may not
-        repeat a POST that has met a closing port. The port also stays open until the browsers have left, because a
-        proxy would take a closed port for a dead node and disconnect all of them at once.
+        repeat a POST that has met a closing port. The port also stays open until the browsers have left and
+        `redis_drain` is done, because a proxy would take a closed port for a dead node and disconnect all clients.
         """
         if delay_s:
             self.is_about_to_drain = True
             await asyncio.sleep(delay_s)
             await self._end_gradually(drain_s)
+            if redis_drain is not None:
+                await redis_drain
         self.http.drain()
         self._streams.end_waiting()
         self.loop.call_later(_IDLE_S, self.http.close_idle)

@@ -74,6 +74,7 @@ class Workers:
         unused = {name: field.default for name, field in Config.model_fields.items() if name not in _SECTIONS}
         self._configure = Configure(riverbus.__version__, self.count, pickle.dumps(config.model_copy(update=unused)))
         self.memory_bytes = client_memory_of(config)
+        self._is_polled = config.http.drain_delay > 0  # a proxy takes a closed HTTP port for a dead node
         self.read_certificates()
 
     def read_certificates(self) -> None:
@@ -195,7 +196,8 @@ class Workers:
                 for child in self._children.values():
                     child.control.send(Drain(addresses))
             for dealer in self._dealers:
-                if dealer.is_http or self._node.loop.time() >= until:
+                is_due = not self._is_polled if dealer.is_http else self._node.loop.time() >= until
+                if is_due:
                     dealer.close()
             self._changed.clear()
             await self._changed.wait()  # at the latest by the next tick
