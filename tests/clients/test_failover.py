@@ -55,7 +55,7 @@ class Way(NamedTuple):
     @property
     def leaves_frozen_node(self) -> bool:
         """True if docs/use/redis-clients.md says so. The proxy's TCP health check passes at a frozen node."""
-        return self.library in ("redis-py", "redis-py-asyncio", "ioredis", "node-redis") and self.mode != "haproxy"
+        return self.library in (*QUICK, "redis-py-asyncio") and self.mode != "haproxy"
 
 
 def ways(libraries: str, *command: str | Path, needs: Path, modes: str = "sentinel cluster") -> list[Way]:

@@ -4,6 +4,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"net"
 	"os"
 	"strings"
 	"time"
@@ -25,19 +26,22 @@ func goRedis(mode string, places []string, name string) redis.UniversalClient {
 		return redis.NewClient(&redis.Options{Addr: places[0], ClientName: name})
 	}
 	options := &redis.UniversalOptions{Addrs: places, ClientName: name, Password: os.Getenv("PASSWORD"), DialerRetries: 1}
+	options.DialTimeout, options.ReadTimeout, options.MaxRetries = 3*time.Second, 2*time.Second, -1
 	if mode == "sentinel" {
 		options.MasterName = master
 		return redis.NewUniversalClient(options)
 	}
 	cluster := options.Cluster()
-	cluster.ClusterStateReloadInterval = time.Second
+	cluster.ClusterStateReloadInterval, cluster.MaxRedirects = time.Second, -1
 	return redis.NewClusterClient(cluster)
 }
 
 func ruEidis(mode string, places []string, name string) rueidis.Client {
 	options := rueidis.ClientOption{InitAddress: places, ClientName: name, Password: os.Getenv("PASSWORD")}
+	options.Dialer, options.ConnWriteTimeout = net.Dialer{Timeout: time.Second, KeepAlive: time.Second}, 3*time.Second
+	options.ClusterOption.ShardsRefreshInterval = time.Second
 	if mode == "sentinel" {
-		options.Sentinel = rueidis.SentinelOption{MasterSet: master}
+		options.Sentinel = rueidis.SentinelOption{MasterSet: master, Dialer: options.Dialer}
 	}
 	options.ForceSingleClient = mode == "haproxy"
 	return must(rueidis.NewClient(options))
@@ -69,8 +73,18 @@ func failover(role, library, mode string, places []string) {
 		pubsub := goRedis(mode, places, name).Subscribe(ctx, channel)
 		must(pubsub.Receive(ctx))
 		say("subscribed")
-		for message := range pubsub.Channel() {
-			say("got", message.Payload)
+		for {
+			reply, err := pubsub.ReceiveTimeout(ctx, time.Second)
+			if err != nil {
+				time.Sleep(50 * time.Millisecond)
+				pubsub.Ping(ctx)
+				limited, cancel := context.WithTimeout(ctx, time.Second)
+				reply, _ = pubsub.Receive(limited)
+				cancel()
+			}
+			if message, ok := reply.(*redis.Message); ok {
+				say("got", message.Payload)
+			}
 		}
 	default:
 		client := ruEidis(mode, places, name)
