@@ -536,9 +536,8 @@ NAME_CACHE_S = 5.0  # a host's addresses are reused for so long, unless connecti
 REQUESTS_OUT_MAX = 4096  # requests to all webhooks at once. Each needs a file, and a thread while its host is resolved
 REQUEST_WAIT_S = 30.0  # a request waits so long for a file. It then fails, since another node may be the leader by now
 REQUEST_URLS_MAX = 16 * 1024  # the URLs whose route and last outcome are remembered
-ANSWER_HEAD_BYTES_MAX = 64 * KIB  # of a response's headers. A site's security policy can exceed 8 KiB
-ANSWER_LINES_MAX = 128  # ... their number, and the number of 1xx responses before them. Each takes time on the loop
-HOOK_BODY_S = 0.25  # a webhook's response may continue so long after its status. The connection is then closed
+ANSWER_LINES_MAX = 128  # a response's header lines, including those of 1xx responses. Each takes time on the loop
+HOOK_BODY_S = 0.25  # the wait for the body of a webhook's response. The status is then reported without it
 
 # --- windows ----------------------------------------------------------------------------------------------------------
 HISTORY_COUNT_DEFAULT = 10_000
@@ -683,7 +682,7 @@ HOOK_CHANNELS_AHEAD = 1024  # a sender reads no more events while so many channe
 HOOK_CHANNELS_MAX = 65_536  # ... or while it tracks so many, including those that fail. Each takes about 400 bytes
 HOOKS_SEEN_PER_SECOND = 1000  # client events of a node's clients that have a webhook, a KiB counts as one: log entries
 HOOK_ANSWER_S = 10.0  # a webhook has so long to answer
-HOOK_ANSWER_BYTES_MAX = 64 * KIB  # no more of its answer is read
+HOOK_ANSWER_BYTES_MAX = 64 * KIB  # no more of its answer is kept
 HOOK_RETRY_S = 1.0  # the first backoff of an event that has failed alone
 HOOK_RETRY_S_MAX = 60.0  # the longest backoff
 HOOKS_UNWANTED_S = 30.0  # a node that has had no webhook leaves hooks for at least so long: a reload may bring one

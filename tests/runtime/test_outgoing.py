@@ -1,13 +1,15 @@
 """A host whose name or address never answers delays only the connections to that host."""
 
 import asyncio
+import gc
 import os
 import shutil
 import socket
 import subprocess
 import sys
 import threading
-from contextlib import ExitStack
+import warnings
+from contextlib import ExitStack, suppress
 
 import pytest
 
@@ -74,21 +76,80 @@ async def test_results_expire_and_errors_are_not_cached():
     assert [await calls.call("a"), await calls.call("a")] == [1, 2]
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="needs 127.0.0.2, and a full backlog that drops connections")
-@pytest.mark.uvloop
-async def test_silent_addresses_are_skipped_with_two_sockets_at_most(port, monkeypatch):
-    addresses = ["127.0.0.2"] * 4 + ["127.0.0.3", "127.0.0.1"]
-    found = [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (address, 0)) for address in addresses]
-    with ExitStack() as stack:
-        stack.enter_context(socket.create_server(("127.0.0.2", port), backlog=0))
-        stack.enter_context(socket.create_connection(("127.0.0.2", port)))
-        stack.enter_context(socket.socket()).bind(("127.0.0.3", port))  # refuses
+@pytest.fixture
+def host_with(monkeypatch):
+    """Gives a new host a silent, slow, refusing or working address for each argument. Returns the host and its port."""
+    if sys.platform != "linux":
+        pytest.skip("needs 127.0.0.2, and a full backlog that drops connections")
+    [port] = free_ports(1)
+
+    def make(*kinds):
+        found = []
+        for number, kind in enumerate(kinds, start=1):
+            address = f"127.0.0.{number}", port
+            found.append((socket.AF_INET, socket.SOCK_STREAM, 0, "", address))
+            if kind != "refusing":
+                server = stack.enter_context(socket.create_server(address, backlog=100 if kind == "working" else 0))
+            if kind in ("silent", "slow"):
+                stack.enter_context(socket.socket()).connect(address)
+            if kind == "slow":  # the kernel repeats the first attempt after a second
+                stack.callback(asyncio.get_running_loop().call_later(0.9, server.listen, 100).cancel)
         monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
-        before, connecting = system.open_files(), asyncio.create_task(connect("several.test", port))
-        async with within(20):
-            while not (await asyncio.wait([connecting], timeout=0.1))[0]:
-                assert system.open_files() <= before + 3  # libuv opens a spare descriptor with its first socket
-        assert connecting.result() == ("127.0.0.1", port)
+        return f"{port}.several.test", port
+
+    with ExitStack() as stack:
+        yield make
+
+
+@pytest.mark.uvloop
+async def test_a_slow_address_wins_between_a_silent_and_a_refusing_one(host_with):
+    host, port = host_with("silent", "slow", "refusing")
+    async with within(20):
+        assert await connect(host, port) == ("127.0.0.2", port)
+
+
+@pytest.mark.uvloop
+async def test_simultaneous_connections_share_one_race(host_with):
+    host, port = host_with("silent", "silent", "silent", "refusing", "working")
+    before, connecting = system.open_files(), asyncio.gather(*[connect(host, port) for _ in range(30)])
+    async with within(20):
+        while not (await asyncio.wait([connecting], timeout=0.1))[0]:
+            assert system.open_files() <= before + 30 + 5
+    assert set(connecting.result()) == {("127.0.0.5", port)}
+
+
+@pytest.mark.uvloop
+async def test_a_connection_that_ends_at_once_does_not_close_another_file(host_with):
+    class Aborting(asyncio.Protocol):
+        def connection_made(self, transport):
+            transport.abort()
+
+        def connection_lost(self, exc):
+            asyncio.get_running_loop().call_soon(lambda: others.append(os.open(os.devnull, os.O_RDONLY)))
+
+    others, (host, port) = [], host_with("working", "refusing")
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always", ResourceWarning)  # a finalizer warns when it closes a descriptor
+        await outgoing.connect(Aborting(), host, port, None)
+        await until(lambda: others, "another file is open")
+        gc.collect()
+    os.close(others[0])
+    assert not [each for each in caught if "socket" in str(each.message)]
+
+
+@pytest.mark.parametrize("kinds", [("silent", "refusing", "working"), ("silent", "silent"), ("refusing", "refusing")])
+@pytest.mark.uvloop
+async def test_a_race_leaves_no_sockets_and_no_reference_cycles(host_with, kinds):
+    host, port = host_with(*kinds)
+    gc.collect()
+    gc.disable()
+    try:
+        with suppress(OSError):
+            async with asyncio.timeout(0.5):
+                await connect(host, port)
+        await until(lambda: not any(type(each) is outgoing._Socket for each in gc.get_objects()), "sockets are freed")
+    finally:
+        gc.enable()
 
 
 async def test_key_files_that_hang_do_not_occupy_the_default_executor(monkeypatch):

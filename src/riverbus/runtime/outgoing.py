@@ -3,9 +3,6 @@
 The event loop resolves names in a small thread pool (uvloop runs two lookups at a time), so one name server that never
 answers would block all connections. This module calls the system's resolver in a separate thread for each host, and
 passes only IP addresses to the loop.
-
-Do not pass connected sockets instead. If the transport closes before `create_connection(sock=...)` returns, uvloop
-does not detach the socket object, which later closes whichever file has that descriptor by then.
 """
 
 from __future__ import annotations
@@ -13,18 +10,18 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+import sys
+from dataclasses import dataclass, field
 from functools import partial
-from typing import cast
+from weakref import WeakValueDictionary
+
+from aiohappyeyeballs import AddrInfoType, start_connection
 
 from riverbus import limits
 from riverbus.runtime.blocking import SharedCalls
 from riverbus.runtime.config.units import ip_address
 
 _NEXT_ADDRESS_S = 0.25  # how long an address may be silent before the next is tried as well (RFC 8305)
-
-_Open = Callable[[Callable[[], asyncio.Protocol], str], Awaitable[object]]
 
 
 def _look_up(host: str) -> list[str]:
@@ -35,6 +32,37 @@ def _look_up(host: str) -> list[str]:
 lookups = SharedCalls(_look_up, "riverbus resolver", limits.NAME_CACHE_S)
 
 
+class _Socket(socket.socket):
+    """A socket that the event loop will own.
+
+    If a transport closes before `create_connection(sock=...)` returns, uvloop closes the descriptor without telling
+    the socket object. An ordinary socket's finalizer would then close whichever file has that descriptor by then.
+    """
+
+    def __init__(self, errors: list[BaseException | None], info: AddrInfoType) -> None:
+        super().__init__(*info[:3])
+        self.address = str(info[4][0])
+        self._errors = errors
+
+    def close(self) -> None:
+        self._errors.append(sys.exception())  # the library leaves each loser's error in a reference cycle
+        super().close()
+
+    def __del__(self) -> None:
+        self.detach()
+
+
+@dataclass
+class _Race:
+    """A race can need a socket for each address, so simultaneous connections to one server share its result."""
+
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    winner: str = ""
+
+
+_races: WeakValueDictionary[tuple[asyncio.AbstractEventLoop, str, int], _Race] = WeakValueDictionary()
+
+
 async def connect(protocol: asyncio.Protocol, host: str, port: int, tls: ssl.SSLContext | None) -> None:
     """Connects a protocol to a host. The caller sets the timeout.
 
@@ -42,85 +70,45 @@ async def connect(protocol: asyncio.Protocol, host: str, port: int, tls: ssl.SSL
     """
     addresses = [host] if ip_address(host) is not None else await lookups.call(host)
     name = host.rstrip(".") if tls else None
-    open_ = partial(asyncio.get_running_loop().create_connection, port=port, ssl=tls, server_hostname=name)
+    open_ = partial(asyncio.get_running_loop().create_connection, lambda: protocol, ssl=tls, server_hostname=name)
     try:
-        if len(addresses) == 1:
-            await open_(lambda: protocol, addresses[0])
-        else:
-            await _Race(protocol, open_).run(addresses)
+        winner = addresses[0] if len(addresses) == 1 else await _race(host, addresses, port)
+        await (open_(winner, port) if isinstance(winner, str) else open_(sock=winner))
     except BaseException:
         lookups.forget(host)  # the host may have moved, as a restarted pod does
         raise
 
 
-class _Race:
-    """Tries a host's addresses in order, and passes the first connection that is established to the protocol.
-
-    However many addresses there are, at most two attempts run at once: the oldest and the newest.
-    """
-
-    def __init__(self, protocol: asyncio.Protocol, open_: _Open) -> None:
-        self._protocol = protocol
-        self._open = open_
-        self._attempts: dict[object, asyncio.Task[None]] = {}
-        self._changed = asyncio.Event()
-        self._transport: asyncio.Transport | None = None
-        self._error: Exception | None = None
-
-    async def run(self, addresses: Sequence[str]) -> None:
-        loop, untried = asyncio.get_running_loop(), deque(addresses)
+async def _race(host: str, addresses: list[str], port: int) -> _Socket | str:
+    """Returns the first socket that connects, or the address that has just won another caller's race."""
+    key = asyncio.get_running_loop(), host, port
+    race = _races.setdefault(key, _Race())
+    async with race.lock:
+        if race.winner:
+            return race.winner
+        infos = [(_family_of(each), socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (each, port)) for each in addresses]
+        errors: list[BaseException | None] = []
+        new_socket = partial(_Socket, errors)
         try:
-            while self._transport is None and (untried or self._attempts):
-                if untried:
-                    if len(self._attempts) == 2:
-                        self._attempts.popitem()[1].cancel()
-                    key = object()
-                    self._attempts[key] = loop.create_task(self._attempt(key, untried.popleft()))
-                self._changed.clear()
-                timer = loop.call_later(_NEXT_ADDRESS_S, self._changed.set)
-                try:
-                    await self._changed.wait()
-                finally:
-                    timer.cancel()
-        except asyncio.CancelledError:
-            if self._transport is not None:
-                self._transport.abort()
-            raise
+            sock = await start_connection(infos, happy_eyeballs_delay=_NEXT_ADDRESS_S, socket_factory=new_socket)
         finally:
-            while self._attempts:
-                self._attempts.popitem()[1].cancel()
-        if self._transport is None:
-            raise self._take_error()
-
-    def _take_error(self) -> Exception:
-        """Returns the error and forgets it. Its traceback refers to this object, and cycles may never be collected."""
-        error, self._error = self._error, None
-        assert error is not None
-        return error
-
-    async def _attempt(self, key: object, address: str) -> None:
-        try:
-            await self._open(partial(_Candidate, partial(self._on_connected, key)), address)
-        except Exception as error:  # noqa: BLE001 - `run` raises it
-            # A failed TLS handshake explains more than another address that could not be reached.
-            if not isinstance(self._error, ssl.SSLError | ConnectionResetError):
-                self._error = error
-            self._attempts.pop(key, None)
-            self._changed.set()
-
-    def _on_connected(self, key: object, transport: asyncio.Transport) -> None:
-        if self._attempts.pop(key, None) is None or self._transport is not None:
-            transport.abort()
-            return
-        self._transport, self._error = transport, None
-        self._changed.set()
-        transport.set_protocol(self._protocol)
-        self._protocol.connection_made(transport)
+            while errors:
+                drop_tracebacks(errors.pop())
+        assert isinstance(sock, _Socket)
+        if (task := asyncio.current_task()) and task.cancelling():  # the library ignores this while it ends the losers
+            sock.close()
+            raise asyncio.CancelledError
+        race.winner = sock.address
+        del _races[key]
+        return sock
 
 
-class _Candidate(asyncio.Protocol):
-    def __init__(self, on_connected: Callable[[asyncio.Transport], None]) -> None:
-        self._on_connected = on_connected
+def _family_of(address: str) -> socket.AddressFamily:
+    return socket.AF_INET6 if ":" in address else socket.AF_INET
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._on_connected(cast(asyncio.Transport, transport))
+
+def drop_tracebacks(error: BaseException | None) -> None:
+    """Breaks the cycles between errors and the frames that hold them, which a node may never collect (collector.py)."""
+    while error is not None and error.__traceback__ is not None:
+        error.__traceback__ = None
+        error = error.__cause__ or error.__context__

@@ -10,11 +10,13 @@ import threading
 import weakref
 from base64 import b64encode
 from contextlib import closing, suppress
+from urllib.parse import urlsplit
 
 import pytest
 
 from riverbus.runtime import outgoing
 from riverbus.runtime.pusher.http_client import client_factory
+from riverbus.runtime.pusher.http_connection import HttpSocket
 from tests.kit.deadlines import deadline
 from tests.kit.ports import free_ports
 from tests.kit.waiting import until
@@ -141,6 +143,74 @@ async def test_a_tunnel_can_pass_through_a_proxy_with_tls(self_signed, tmp_path,
         await ended.wait()
 
 
+@pytest.mark.parametrize(
+    ("no_proxy", "is_direct"),
+    [("localhost:{port}", True), ("a.test, localhost", True), ("localhost:1", False), ("a.test:{port}", False)],
+)
+async def test_no_proxy_may_name_a_port(no_proxy, is_direct, monkeypatch):
+    direct, by_proxy = [], []
+    async with answering(EMPTY, direct) as url, answering(EMPTY, by_proxy) as proxy:
+        monkeypatch.setenv("http_proxy", proxy.removesuffix("/hook"))
+        monkeypatch.setenv("no_proxy", no_proxy.format(port=urlsplit(url).port))
+        assert (await post(url.replace("127.0.0.1", "localhost"))).status == 204
+    assert (len(direct), len(by_proxy)) == (is_direct, not is_direct)
+
+
+@pytest.mark.parametrize("loop", ["asyncio", pytest.param("uvloop", marks=pytest.mark.uvloop)])
+@pytest.mark.parametrize("answer", [EMPTY, b"HTTP/1.0 204 No Content\r\n\r\n"], ids=["idle", "not reusable"])
+async def test_tls_ends_with_close_notify_and_does_not_wait_for_the_peer(
+    loop, answer, self_signed, tmp_path, monkeypatch
+):
+    def serve():
+        plain, _ = listening.accept()
+        plain.settimeout(deadline(10))
+        with self_signed.wrap_socket(plain, server_side=True, suppress_ragged_eofs=False) as connection:
+            assert connection.recv(65536).endswith(b"body")
+            connection.sendall(answer)
+            assert connection.recv(1) == b""  # raises SSLEOFError if there was no close_notify
+            assert socket.socket.recv(connection, 1) == b""
+
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "trusted/cert.pem"))
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        listening.settimeout(deadline(10))
+        url = f"https://127.0.0.1:{listening.getsockname()[1]}/"
+        assert await asyncio.gather(post(url), asyncio.to_thread(serve)) == [(204, b"", ""), None]
+
+
+async def test_bytes_that_precede_tls_are_not_mistaken_for_the_response(self_signed, tmp_path, monkeypatch):
+    async def tunnel(reader, writer):
+        with closing(writer), suppress(OSError):
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(b"HTTP/1.1 200 OK\r\n\r\n" + EMPTY)
+            await writer.start_tls(self_signed)
+            await reader.readuntil(b"body")
+            writer.write(b"HTTP/1.1 500 Oops\r\ncontent-length: 0\r\n\r\n")
+            await reader.read()
+
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "trusted/cert.pem"))
+    async with await asyncio.start_server(tunnel, "127.0.0.1", 0) as proxy:
+        address = f"127.0.0.1:{proxy.sockets[0].getsockname()[1]}"
+        monkeypatch.setenv("https_proxy", address)
+        assert (await post(f"https://{address}/")).status == 500
+
+
+@pytest.mark.uvloop
+@pytest.mark.parametrize("scheme", ["http", "https"])
+@pytest.mark.parametrize("answer", [EMPTY, b"", b"HTTP/1.1 200 OK\r\n\r\n"], ids=["success", "silence", "slow body"])
+async def test_a_request_leaves_no_reference_cycles(scheme, answer, self_signed, tmp_path, monkeypatch):
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "trusted/cert.pem"))
+    client = client_factory()()
+    async with answering(answer, [], tls=self_signed if scheme == "https" else None) as url:
+        gc.collect()
+        gc.disable()
+        try:
+            await client.request("POST", url.replace("http", scheme), {}, b"body", timeout_s=0.2, bytes_max=100)
+            await client.close()
+            await until(lambda: not any(type(each) is HttpSocket for each in gc.get_objects()), "the socket is freed")
+        finally:
+            gc.enable()
+
+
 async def test_a_url_keeps_its_escapes_and_its_login_is_utf8():
     requests = []
     async with answering(EMPTY, requests) as url:
@@ -172,10 +242,10 @@ async def test_a_long_body_is_not_read_to_its_end():
     assert 65536 < len(answer.body) < 2_000_000
 
 
-@pytest.mark.parametrize(("size", "error"), [(30_000, ""), (200_000, "its answer is not valid HTTP")])
-async def test_a_header_may_be_long_but_is_bounded(size, error):
+@pytest.mark.parametrize(("size", "status"), [(60_000, 204), (200_000, 0)])
+async def test_a_header_may_be_long_but_is_bounded(size, status):
     async with answering(b"HTTP/1.1 204 No Content\r\nlink: %b\r\n\r\n" % (b"a" * size), []) as url:
-        assert await post(url) == (204, b"", error)
+        assert (await post(url)).status == status
 
 
 async def test_an_error_quotes_neither_url_nor_answer():

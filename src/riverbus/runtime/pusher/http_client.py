@@ -3,8 +3,8 @@
 Redirects are not followed: they would send a signed body to another URL. Cookies are not kept: two apps may have their
 webhooks on one host. Nothing is decompressed, and no error quotes a URL or an answer.
 
-Complete HTTP clients, such as aiohttp, do not report the status of a response that they cannot parse, and a webhook's
-status must count regardless. This client therefore drives h11 itself (http_connection.py).
+httpcore2, the transport of httpx2, implements HTTP and proxies. Its pool examines every connection for every request,
+and never closes an idle connection on its own, so this module keeps the idle connections instead.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import socket
 import ssl
 from base64 import b64encode
 from collections.abc import Callable, Mapping
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from importlib import import_module
@@ -23,18 +23,21 @@ from typing import NamedTuple
 from urllib.request import getproxies, proxy_bypass
 
 import certifi
+import httpcore2
 from yarl import URL
 
 from riverbus import limits
 from riverbus.runtime import outgoing
 from riverbus.runtime.descriptors import RequestQuota, are_short
-from riverbus.runtime.pusher.http_connection import BadAnswer, HttpConnection, UnsendableRequest
+from riverbus.runtime.pusher.http_connection import BadAnswer, HttpSocket
 from riverbus.runtime.pusher.request_slots import RequestSlots
 
-_IMPORTED_ON_USE = ("encodings.idna", "idna.uts46data")
+_IMPORTED_ON_USE = ("encodings.idna", "idna.uts46data", "anyio._backends._asyncio")
 _IDLE_S = 4.0  # an unused connection is kept so long. Many servers close theirs after 5 s
 _OPENED_PER_TURN = 16  # a TLS handshake takes about a millisecond of the loop's time
-_HEADERS = {"User-Agent": "riverbus", "Accept-Encoding": "identity"}
+_PIECES_PER_TURN = 64  # chunks or slices of a body
+_DISCARD_PAUSE_S = 0.1  # after so many pieces of a body that nobody needs, so that an endless body costs little
+_HEADERS = {"User-Agent": "riverbus", "Accept": "*/*", "Accept-Encoding": "identity"}
 
 
 class Answer(NamedTuple):
@@ -45,44 +48,51 @@ class Answer(NamedTuple):
     error: str
 
 
-class _Server(NamedTuple):
-    host: str
-    port: int
-    has_tls: bool
-
-
 class _Route(NamedTuple):
-    server: _Server
-    proxy: _Server | None
-    target: str
+    url: httpcore2.URL
     headers: Mapping[str, str]
-    tunnel_headers: Mapping[str, str]  # those of the CONNECT request, if the route needs one
+    proxy: httpcore2.Proxy | None
+    server: str  # the URL's origin. Requests to one server share connections
 
-    @property
-    def first_hop(self) -> _Server:
-        return self.proxy or self.server
+
+class _Connection(NamedTuple):
+    server: str
+    socket: HttpSocket
+    http: httpcore2.AsyncConnectionInterface
 
 
 @dataclass
 class _Exchange:
-    """A request, and as much of its response as has arrived."""
+    """A request's connection, and as much of its response as has arrived."""
 
-    method: str
-    route: _Route
-    headers: Mapping[str, str]
-    body: bytes | None
-    connection: HttpConnection | None = None
+    connection: _Connection | None = None
     status: int = 0
-    received: bytearray = field(default_factory=bytearray)
+    body: bytearray = field(default_factory=bytearray)
+    is_reusable: bool = False
 
-    async def ask(self, connection: HttpConnection) -> None:
-        """Sends the request, and waits for the status."""
-        self.connection = connection
-        headers = {"Accept": "*/*", **self.route.headers, **self.headers}
-        if self.body is not None:
-            headers["Content-Length"] = str(len(self.body))
-        connection.send(self.method, self.route.target, headers, self.body)
-        self.status = await connection.read_status()
+    def answer(self, error: str = "") -> Answer:
+        return Answer(self.status, bytes(self.body), error)
+
+    async def read(self, response: httpcore2.Response, bytes_max: int, is_needed: bool) -> None:
+        """Reads the body, and keeps its start. A success whose body is not needed is read to its end."""
+        assert self.connection is not None
+        sock, pieces = self.connection.socket, 0
+        sock.lines = sock.bytes_read = 0
+        async with aclosing(response.aiter_stream()) as stream:
+            async for piece in stream:
+                sock.lines, pieces = 0, pieces + 1
+                if len(self.body) <= bytes_max:
+                    self.body += piece
+                if len(self.body) > bytes_max and (is_needed or self.status >= 300):
+                    return
+                if not pieces % _PIECES_PER_TURN:
+                    await asyncio.sleep(0 if is_needed else _DISCARD_PAUSE_S)
+        await sock.flush()
+        await response.aclose()
+        # The parser would mistake the excess of a body that is longer than announced for the next response.
+        headers = {name.lower(): value for name, value in response.headers}
+        length = headers.get(b"content-length", b"0")
+        self.is_reusable = b"transfer-encoding" in headers or length == b"%d" % sock.bytes_read
 
 
 class _BadProxy(ValueError):
@@ -97,7 +107,7 @@ class HttpClient:
         self._idle = _IdleConnections()
         self._opening = asyncio.Semaphore(_OPENED_PER_TURN)
         self._abandoned_lookups: set[str] = set()  # by host. Each still occupies a slot
-        self._route_to = lru_cache(limits.REQUEST_URLS_MAX)(_route_to)
+        self._route_to = lru_cache(limits.REQUEST_URLS_MAX)(partial(_route_to, tls))
 
     async def request(
         self,
@@ -108,69 +118,69 @@ class HttpClient:
         *,
         timeout_s: float,
         bytes_max: int,
-        body_s: float | None = None,
+        on_slow_body: Callable[[Answer], None] | None = None,
     ) -> Answer:
         """Sends a request, and reads the answer until it ends or has more than `bytes_max` bytes.
 
-        `timeout_s` starts when the request has a slot. A caller that needs only the status sets `body_s`, which then
-        replaces the timeout once the status has arrived.
+        `timeout_s` starts when the request has a slot. A caller that needs only the status sets `on_slow_body`, which
+        is called if the body is still incomplete HOOK_BODY_S after the status. The request continues regardless,
+        because many servers cancel a handler whose client disconnects.
         """
         try:
-            exchange = _Exchange(method, self._route_to(url), headers, body)
+            route = self._route_to(url)
         except ValueError as error:
             return Answer(0, b"", _reason_of(error, None))
         if not await self._slots.acquire(url):
             return Answer(0, b"", f"the node had no file descriptor for the request for {limits.REQUEST_WAIT_S:g} s")
-        reason = ""
+        exchange, slow_body = _Exchange(), None
         try:
             async with asyncio.timeout(timeout_s) as timeout:
-                connection = await self._ask(exchange)
-                if body_s is not None:
-                    timeout.reschedule(asyncio.get_running_loop().time() + body_s)
-                await connection.read_head()
-                is_complete = await connection.read_body(exchange.received, bytes_max, is_needed=body_s is None)
-                if is_complete and body and not connection.is_reusable:
-                    await connection.close()
+                length = {} if body is None else {"Content-Length": str(len(body))}
+                fields = [(name, value.encode()) for name, value in {**route.headers, **headers, **length}.items()]
+                response = await self._ask(
+                    exchange, route, httpcore2.Request(method, route.url, headers=fields, content=body)
+                )
+                exchange.status = response.status
+                if on_slow_body is not None:
+                    loop = asyncio.get_running_loop()
+                    slow_body = loop.call_later(limits.HOOK_BODY_S, lambda: on_slow_body(exchange.answer()))
+                await exchange.read(response, bytes_max, is_needed=on_slow_body is None)
+                return exchange.answer()
         except Exception as error:  # noqa: BLE001 - the caller must always learn the outcome
-            is_late = timeout.expired()
-            reason = f"it did not answer within {timeout_s:g} s" if is_late else _reason_of(error, exchange.route.proxy)
-            _drop_tracebacks(error)
+            reason = (
+                f"it did not answer within {timeout_s:g} s" if timeout.expired() else _reason_of(error, route.proxy)
+            )
+            outgoing.drop_tracebacks(error)
+            return exchange.answer(reason)
         finally:
-            self._release(url, exchange)
-        return Answer(exchange.status, bytes(exchange.received), reason)
+            if slow_body is not None:
+                slow_body.cancel()
+            self._release(url, route, exchange)
 
-    async def _ask(self, exchange: _Exchange) -> HttpConnection:
-        """Sends the request on an idle connection or a new one, and returns the connection once it has the status."""
-        if connection := self._idle.take(exchange.route.server):
-            with suppress(BadAnswer):  # the server may have closed the idle connection just now
-                await exchange.ask(connection)
-                return connection
-            connection.abort()
+    async def _ask(self, exchange: _Exchange, route: _Route, request: httpcore2.Request) -> httpcore2.Response:
+        """Sends the request on an idle connection or a new one, and waits for the response's headers."""
+        if connection := self._idle.take(route.server):
+            exchange.connection = connection
+            with suppress(httpcore2.RemoteProtocolError):  # the server may have closed the idle connection just now
+                return await connection.http.handle_async_request(request)
         async with self._opening:
             await asyncio.sleep(0)
         if self._idle and (self._slots.used + len(self._idle) > self._quota.most or are_short()):
             self._idle.close_oldest()
-        connection = exchange.connection = HttpConnection()
-        await self._open(connection, exchange.route)
-        await exchange.ask(connection)
-        return connection
+        sock = HttpSocket()
+        pool = httpcore2.AsyncConnectionPool(self._tls, route.proxy, network_backend=sock)
+        exchange.connection = _Connection(route.server, sock, pool.create_connection(route.url.origin))
+        return await exchange.connection.http.handle_async_request(request)
 
-    async def _open(self, connection: HttpConnection, route: _Route) -> None:
-        host, port, has_tls = route.first_hop
-        await outgoing.connect(connection, host, port, self._tls if has_tls else None)
-        if route.tunnel_headers:
-            connection.send("CONNECT", route.tunnel_headers["Host"], route.tunnel_headers, None)
-            if not 200 <= (status := await connection.read_status()) < 300:
-                raise _BadProxy(f"the proxy answered with status {status}")
-            await connection.read_head()
-            await connection.start_tls(self._tls, route.server.host)
-
-    def _release(self, url: str, exchange: _Exchange) -> None:
+    def _release(self, url: str, route: _Route, exchange: _Exchange) -> None:
         """Keeps or closes the connection of a request that has ended, and frees the request's slot."""
-        if exchange.connection is not None:
-            self._idle.keep_or_abort(exchange.route.server, exchange.connection)
+        if connection := exchange.connection:
+            if exchange.is_reusable and connection.socket.is_quiet:
+                self._idle.keep(connection)
+            else:
+                connection.socket.close()
         self._slots.record(url, has_answered=bool(exchange.status))
-        host = exchange.route.first_hop.host
+        host = (route.proxy or route).url.host.decode()
         lookup = None if exchange.status or host in self._abandoned_lookups else outgoing.lookups.running(host)
         if lookup is None:
             self._slots.release(url)
@@ -193,41 +203,38 @@ class HttpClient:
 
 class _IdleConnections:
     def __init__(self) -> None:
-        self._by_server: dict[_Server, dict[HttpConnection, None]] = {}
-        self._all: dict[HttpConnection, tuple[_Server, asyncio.TimerHandle]] = {}  # the oldest is the first
+        self._by_server: dict[str, dict[_Connection, None]] = {}
+        self._expiries: dict[_Connection, asyncio.TimerHandle] = {}  # the oldest is the first
 
     def __len__(self) -> int:
-        return len(self._all)
+        return len(self._expiries)
 
-    def keep_or_abort(self, server: _Server, connection: HttpConnection) -> None:
-        if not connection.is_reusable:
-            connection.abort()
-            return
-        self._by_server.setdefault(server, {})[connection] = None
-        self._all[connection] = server, asyncio.get_running_loop().call_later(_IDLE_S, self._close, connection)
+    def keep(self, connection: _Connection) -> None:
+        connection.socket.lines = 0
+        self._by_server.setdefault(connection.server, {})[connection] = None
+        self._expiries[connection] = asyncio.get_running_loop().call_later(_IDLE_S, self._close, connection)
 
-    def take(self, server: _Server) -> HttpConnection | None:
-        """Returns the most recently used connection to a server that is still open."""
+    def take(self, server: str) -> _Connection | None:
+        """Returns the most recently used connection to a server that is still usable."""
         while server in self._by_server:
-            connection = next(reversed(self._by_server[server]))
-            self._remove(connection)
-            if connection.is_reusable:
+            self._remove(connection := next(reversed(self._by_server[server])))
+            if connection.socket.is_quiet:
                 return connection
+            connection.socket.close()
         return None
 
     def close_oldest(self) -> None:
-        self._close(next(iter(self._all)))
+        self._close(next(iter(self._expiries)))
 
-    def _close(self, connection: HttpConnection) -> None:
+    def _close(self, connection: _Connection) -> None:
         self._remove(connection)
-        connection.abort()
+        connection.socket.close()
 
-    def _remove(self, connection: HttpConnection) -> None:
-        server, expiry = self._all.pop(connection)
-        expiry.cancel()
-        del self._by_server[server][connection]
-        if not self._by_server[server]:
-            del self._by_server[server]
+    def _remove(self, connection: _Connection) -> None:
+        self._expiries.pop(connection).cancel()
+        del self._by_server[connection.server][connection]
+        if not self._by_server[connection.server]:
+            del self._by_server[connection.server]
 
 
 def client_factory() -> Callable[..., HttpClient]:
@@ -246,25 +253,19 @@ def _trusted() -> ssl.SSLContext:
     return ssl.create_default_context(cafile=certifi.where())
 
 
-def _route_to(text: str) -> _Route:
+def _route_to(tls: ssl.SSLContext, text: str) -> _Route:
     """Parses a URL, and finds its login and its proxy. Raises ValueError."""
     is_encoded = text.isascii() and " " not in text
     url = URL(text, encoded=is_encoded)  # a signed query must keep its escapes
-    server, authority = _server_of(url), url.host_port_subcomponent
-    headers = {"Host": f"{authority}", **_HEADERS, **_login_of(url, "Authorization")}
-    if (proxy := _proxy_for(url)) is None:
-        return _Route(server, None, url.raw_path_qs, headers, {})
-    login = _login_of(proxy, "Proxy-Authorization")
-    if not server.has_tls:
-        return _Route(server, _server_of(proxy), f"http://{authority}{url.raw_path_qs}", headers | login, {})
-    tunnel_headers = {"Host": f"{url.host_subcomponent}:{server.port}", **_HEADERS, **login}
-    return _Route(server, _server_of(proxy), url.raw_path_qs, headers, tunnel_headers)
+    target = _target_of(url)
+    headers = {"Host": f"{url.host_port_subcomponent}", **_HEADERS, **_login_of(url, "Authorization")}
+    return _Route(target, headers, _proxy_for(url, tls), str(target.origin))
 
 
-def _server_of(url: URL) -> _Server:
-    if url.scheme not in ("http", "https") or not url.raw_host or url.port is None:
+def _target_of(url: URL) -> httpcore2.URL:
+    if url.scheme not in ("http", "https") or not url.raw_host:
         raise ValueError("a URL must have a host, and the scheme http or https")
-    return _Server(url.raw_host, url.port, url.scheme == "https")
+    return httpcore2.URL(scheme=url.scheme, host=url.raw_host, port=url.explicit_port, target=url.raw_path_qs)
 
 
 def _login_of(url: URL, header: str) -> dict[str, str]:
@@ -274,19 +275,22 @@ def _login_of(url: URL, header: str) -> dict[str, str]:
     return {header: f"Basic {b64encode(login.encode()).decode()}"}
 
 
-def _proxy_for(url: URL) -> URL | None:
+def _proxy_for(url: URL, tls: ssl.SSLContext) -> httpcore2.Proxy | None:
     """Returns the environment's proxy for a URL."""
-    proxies = {} if proxy_bypass(url.host or "") else getproxies()
+    proxies = {} if proxy_bypass(f"{url.host}") or proxy_bypass(f"{url.host_subcomponent}:{url.port}") else getproxies()
     text = proxies.get(url.scheme) or proxies.get("all")
     if text is None:
         return None
     proxy = URL(text if "://" in text else f"http://{text}")
     if proxy.scheme not in ("http", "https"):
         raise _BadProxy(f"the proxy's scheme must be http or https, got {proxy.scheme}")
-    return proxy
+    headers = {"User-Agent": _HEADERS["User-Agent"], **_login_of(proxy, "Proxy-Authorization")}
+    return httpcore2.Proxy(
+        _target_of(proxy), headers=[*headers.items()], ssl_context=tls if proxy.scheme == "https" else None
+    )
 
 
-def _reason_of(error: BaseException, proxy: _Server | None) -> str:
+def _reason_of(error: BaseException, proxy: httpcore2.Proxy | None) -> str:
     """Describes a failure. The libraries' own messages quote URLs and headers, which may contain secrets."""
     match error:
         case ssl.SSLCertVerificationError():
@@ -296,15 +300,14 @@ def _reason_of(error: BaseException, proxy: _Server | None) -> str:
         case OSError():
             cause = f": {os.strerror(error.errno)}" if error.errno else ""
             return f"the node could not connect to {'the proxy' if proxy else 'it'}{cause}"
-        case BadAnswer() | UnsendableRequest() | _BadProxy():
+        case httpcore2.RemoteProtocolError():
+            return "its answer is incomplete, or is not valid HTTP"
+        case httpcore2.LocalProtocolError():
+            return "its URL or the app's key contains a character that HTTP does not allow"
+        case httpcore2.ProxyError():
+            return f"the proxy answered with status {str(error)[:3]}"
+        case BadAnswer() | _BadProxy():
             return str(error)
         case ValueError():
             return "its URL, or that of the proxy, is not valid"
     return type(error).__name__
-
-
-def _drop_tracebacks(error: BaseException | None) -> None:
-    """Breaks the cycles between errors and the frames that hold them, which a node may never collect (collector.py)."""
-    while error is not None and error.__traceback__ is not None:
-        error.__traceback__ = None
-        error = error.__cause__ or error.__context__

@@ -16,7 +16,7 @@ import structlog
 
 from riverbus.core.pusher.ports import HookAnswer
 from riverbus.core.pusher.redaction import redacted_url
-from riverbus.limits import DEBUG_HOOK_BODY_BYTES, HOOK_ANSWER_BYTES_MAX, HOOK_ANSWER_S, HOOK_BODY_S
+from riverbus.limits import DEBUG_HOOK_BODY_BYTES, HOOK_ANSWER_BYTES_MAX, HOOK_ANSWER_S
 from riverbus.runtime.descriptors import RequestQuota
 from riverbus.runtime.turn import Turn
 
@@ -74,26 +74,36 @@ class HttpPoster:
     async def _post(
         self, url: str, headers: Mapping[str, str], body: bytes, done: Callable[[HookAnswer], None]
     ) -> None:
+        is_reported = False
+
+        def report(answer: tuple[int, bytes, str]) -> None:
+            nonlocal is_reported
+            if is_reported:
+                return
+            is_reported = True
+            status, received, reason = answer
+            outcome = HookAnswer(status, received[:_START_BYTES]) if status else HookAnswer(error=reason)
+            if not outcome.is_taken:
+                self._warn(url, outcome.error or f"it answered with status {status}")
+            self._turn.enter()
+            done(outcome)
+
         try:
             client = await self._client.load()
         except (OSError, ImportError) as error:
-            outcome = HookAnswer(error=str(error))
-        else:
-            status, received, reason = await client.request(
-                "POST", url, headers, body, timeout_s=HOOK_ANSWER_S, bytes_max=HOOK_ANSWER_BYTES_MAX, body_s=HOOK_BODY_S
-            )
-            outcome = HookAnswer(status, received[:_START_BYTES]) if status else HookAnswer(error=reason)
-        if not outcome.is_taken:
-            self._warn(url, outcome.error or f"it answered with status {outcome.status}")
-        self._turn.enter()
-        done(outcome)
+            report((0, b"", str(error)))
+            return
+        answer = await client.request(
+            "POST", url, headers, body, timeout_s=HOOK_ANSWER_S, bytes_max=HOOK_ANSWER_BYTES_MAX, on_slow_body=report
+        )
+        report(answer)
 
     def _warn(self, url: str, reason: str) -> None:
         last_reason, at = self._warned.get(url, ("", -inf))
         now = asyncio.get_running_loop().time()
         if now - at >= (_WARN_AGAIN_S if reason == last_reason else _WARN_S):
             self._warned[url] = reason, now
-            log.warning("a webhook did not take its events: they are sent again", url=redacted_url(url), reason=reason)
+            log.warning("a webhook request failed and will be retried", url=redacted_url(url), reason=reason)
 
     async def _preload(self) -> None:
         with suppress(OSError, ImportError):  # the first request tries again, and reports the reason
