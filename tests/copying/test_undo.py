@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from riverbus.copying import keys, pieces, server
-from riverbus.copying.changes import LOST_CHANNEL, LOST_STATE, LOST_VALUE
+from riverbus.copying.changes import LOST_CHANNEL, LOST_MESSAGES, LOST_STATE, LOST_VALUE
 from riverbus.copying.keys import CHANGED
 from riverbus.copying.server import TARGET, Interrupted, Server
 from riverbus.copying.transactions import UNWATCHED
@@ -286,6 +286,34 @@ async def test_what_only_riverbus_has_is_reported_as_lost(old, new, file):
     said = await command("--undo", file, code=1)
     assert all(words in said for words in (LOST_STATE, LOST_CHANNEL, "only in part"))
     assert await new.run("EXISTS orders", "XLEN closed") == [0, 1]
+
+
+async def test_an_undo_names_a_channel_with_a_group_whose_messages_do_not_return(old, new, file):
+    await old("SET other 1")
+    await new.run("BUS.RULE SET shared:* STREAMS shared", "XADD shared:entries * a 1", "XADD apart * message 1")
+    await new.run("PUBLISH shared:orders hello", "XGROUP CREATE shared:orders g 0 MKSTREAM")
+    lost = {LOST_MESSAGES: ["db0 shared:orders"]}
+    assert named((await copy(old, new, undo_file=file, **FINAL)).not_undoable) == lost
+    undone = await undo(file, new)
+    assert (undone.is_ok, named(undone.failures), undone.restored) == (False, lost, 3)
+
+
+async def test_pfcount_does_not_change_a_key(sides, file):
+    source, target = sides
+    await asyncio.gather(source.run("PFADD added a", "PFADD replaced a b"), target("PFADD replaced c"))
+    await copy(source, target, undo_file=file, **FINAL)
+    await target.run("PFCOUNT added", "PFCOUNT replaced")
+    assert (await copy(source, target)).is_ok
+    assert (await undo(file, target)).is_ok
+    assert await target.run("EXISTS added", "PFCOUNT replaced") == [0, 1]
+
+
+async def test_an_undo_file_with_the_digest_of_a_cached_count_is_undone(old, new, file, monkeypatch):
+    await old.run("PFADD visitors a", "PFCOUNT visitors")
+    with monkeypatch.context() as patch:
+        patch.setattr(keys.Key, "content", property(lambda key: key.value))  # as in 0.8
+        await copy(old, new, undo_file=file)
+    assert ((await undo(file, new)).is_ok, await new("DBSIZE")) == (True, 0)
 
 
 async def test_an_undo_keeps_the_messages_of_channels(old, new, file):

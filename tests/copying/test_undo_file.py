@@ -52,6 +52,29 @@ def test_a_torn_tail_is_ignored_and_damage_is_an_error(tmp_path):
             names_in(path)
 
 
+@pytest.mark.parametrize("ending", ["nothing", "batch", "end mark"])
+def test_a_hole_after_the_last_flush_leaves_the_flushed_batches(tmp_path, ending):
+    path = tmp_path / "undo"
+    writer = UndoWriter(path, lambda _: None)
+    writer.record(0, [KeyChange(b"a", State(), State(b"after"))])
+    flushed, saved = path.stat().st_size, None
+    for _ in range(3):
+        saved = writer.save(b"placeholder", [(b"APPEND", b"placeholder", b"x" * 70_000)], saved, is_small=False)
+    if ending == "batch":
+        writer.record(0, [KeyChange(b"b", State(b"before"), State(), saved)])
+    elif ending == "end mark":
+        writer.close(has_finished=False)
+    writer._release()
+    whole = path.read_bytes()
+    for start, length in [(0, 1), (0, 4096), (100, 4096), (100, 100_000), (80_000, 512)]:
+        at = flushed + start
+        path.write_bytes(whole[:at] + bytes(length) + whole[at + length :])
+        assert names_in(path) == (b"ba" if ending == "batch" else b"a")
+    path.write_bytes(whole[: flushed - 4] + b"hole" + whole[flushed:])
+    with pytest.raises(BadUndoFile):
+        names_in(path)
+
+
 async def test_wrong_files_and_options_are_named(tmp_path):
     (tmp_path / "text").write_text("hello")
     (tmp_path / "empty").touch()

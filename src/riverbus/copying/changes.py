@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from riverbus.client.values import Refused
 from riverbus.copying.comparing import Compared, together
 from riverbus.copying.keys import CHANGED, Key, NotCopied, problem_of
-from riverbus.copying.own_streams import find_with_state
+from riverbus.copying.own_streams import find_channels, find_with_state
 from riverbus.copying.report import CHANNEL, MISSING, Report
 from riverbus.copying.server import Server, Stopped
 from riverbus.copying.states import ABSENT, UNREADABLE, Found, large_digest, read_states, small_digest
@@ -24,6 +24,9 @@ from riverbus.limits import COPY_LARGE_AT_ONCE
 
 LOST_VALUE = "had a value that the undo file lacks: it cannot be read with ordinary commands, or with DUMP"
 LOST_CHANNEL = "was a channel with messages, which the undo file lacks"
+LOST_MESSAGES = (
+    "had published messages, which an undo restores only as stream entries: subscribers cannot resume from them"
+)
 LOST_STATE = "was a stream of a writer or an app, or closed: the undo file has only its entries, groups and expiry time"
 
 
@@ -119,13 +122,14 @@ class Changes:
         target = self._target
         states = await read_states(target, [change.name for change in changes], self._undo)
         with_state = await find_with_state(target, [found.key for found in states])
+        channels = await find_channels(target, [found.key for found in states if found.may_have_messages])
         records, self._pending = [], []
         for change, found in zip(changes, states, strict=True):
             is_applied = found.state == ABSENT == change.after or (change.is_recorded and found.holds(change.after, 0))
             if found.was_changing:
                 change.commands, change.problem = [], CHANGED
             elif change.commands and not is_applied:  # it may be applied if a reply was lost
-                change.loss = _loss(change, found, found.key.name in with_state)
+                change.loss = _loss(change, found, found.key.name in with_state, found.key.name in channels)
                 change.is_recorded = True
                 records.append(KeyChange(change.name, found.state, change.after, found.saved, change.loss))
                 self._pending.append(change)
@@ -137,9 +141,11 @@ class Changes:
             change.is_recorded = False
 
 
-def _loss(change: _Change, found: Found, has_state: bool) -> str:
+def _loss(change: _Change, found: Found, has_state: bool, has_messages: bool) -> str:
     if found.state == UNREADABLE:
         return LOST_VALUE
     if found.state == ABSENT and change.reason == CHANNEL:
         return LOST_CHANNEL
+    if has_messages:
+        return LOST_MESSAGES
     return LOST_STATE if has_state else ""

@@ -44,7 +44,7 @@ async def compare(source: Server, target: Server, names: Sequence[bytes]) -> Asy
                 key.is_underestimated = key.type != STRING
             large += [(key, twin) for key, twin in group if key.is_underestimated and key.exists]
         loaded = [(key, twin) for key, twin in group if key.exists and key.is_small]
-        yield [Compared(key, twin, _reason(key, twin, key.value == twin.value)) for key, twin in loaded]
+        yield [Compared(key, twin, _reason(key, twin, key.content == twin.content)) for key, twin in loaded]
         for key, twin in group:
             key.value = twin.value = None
     for at in range(0, len(large), COPY_LARGE_AT_ONCE):

@@ -14,6 +14,7 @@ from riverbus.limits import COPY_PIECE_BYTES, COPY_PIECE_ELEMENTS, COPY_TOLERANC
 NONE, STRING, HASH, SET, ZSET, LIST, STREAM = b"none", b"string", b"hash", b"set", b"zset", b"list", b"stream"
 FIELD_DEADLINES = "has hash fields with deadlines"
 CHANGED = "changed while it was read"
+_NO_CACHED_COUNT = bytes(7) + b"\x80"
 _GUESSED_ELEMENT_BYTES = 4096  # where MEMORY USAGE is refused
 
 
@@ -55,6 +56,14 @@ class Key:
     @property
     def exists(self) -> bool:
         return self.type != NONE or bool(self.problem)
+
+    @property
+    def content(self) -> Any:
+        """The loaded value without the cached count of a HyperLogLog, which even the read PFCOUNT changes."""
+        value = self.value
+        if isinstance(value, bytes) and value.startswith(b"HYLL") and len(value) > 16:
+            return value[:8] + _NO_CACHED_COUNT + value[16:]
+        return value
 
     @property
     def is_small(self) -> bool:

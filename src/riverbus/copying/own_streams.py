@@ -34,6 +34,13 @@ async def find_with_state(server: Server, keys: Sequence[Key]) -> set[bytes]:
     }
 
 
+async def find_channels(server: Server, streams: Sequence[Key]) -> set[bytes]:
+    """Returns the names of the streams that are also the history of their channel (`streams = "shared"`)."""
+    keys = streams if server.is_riverbus else ()
+    lengths = await server.ask([(b"BUS.LEN", key.name) for key in keys])
+    return {key.name for key, length in zip(keys, lengths, strict=True) if length == key.length}
+
+
 async def _examine(server: Server, keys: Sequence[Key]) -> list[tuple[Key, Any, Any]]:
     """Returns each stream at a Riverbus with its state and its app."""
     streams = [key for key in keys if key.type == STREAM and server.is_riverbus]

@@ -56,6 +56,8 @@ class Found:
     key: Key
     state: State = ABSENT
     saved: Saved | None = None
+    exact_digest: bytes = b""  # of a HyperLogLog with its cached count, as in the undo files of 0.8
+    may_have_messages: bool = False  # a saved entry of the stream has the form of a published message
 
     @property
     def was_changing(self) -> bool:
@@ -66,7 +68,7 @@ class Found:
         found = self.state
         if found == ABSENT:
             return expected == ABSENT or has_expired(expected, now)
-        if found == UNREADABLE or found.digest != expected.digest:
+        if found == UNREADABLE or expected.digest not in (found.digest, self.exact_digest or None):
             return False
         if found.expires_at is None or expected.expires_at is None:
             return found.expires_at == expected.expires_at
@@ -105,8 +107,12 @@ class _Digest:
 
 def small_digest(key: Key) -> bytes:
     """Returns the digest of a key whose value is loaded."""
-    digest = _Digest(key.type)
-    digest.add(key.value)
+    return _digest_of(key.type, key.content)
+
+
+def _digest_of(type_: bytes, value: Any) -> bytes:
+    digest = _Digest(type_)
+    digest.add(value)
     return digest.result()
 
 
@@ -143,6 +149,8 @@ async def read_states(server: Server, names: Sequence[bytes], undo: UndoWriter |
         for key in keys:
             if key.exists and key.is_small and not key.problem:
                 found[key.name].state = State(small_digest(key), expiries[key.name])
+                if key.content is not key.value:
+                    found[key.name].exact_digest = _digest_of(key.type, key.value)
                 if undo is not None:
                     command = (VERBS[key.type].add, _PLACEHOLDER, *arguments(key.type, key.value))
                     found[key.name].saved = undo.save(_PLACEHOLDER, [command], None, is_small=True)
@@ -160,6 +168,7 @@ async def _read_large(server: Server, found: Found, expires_at: int | None, undo
         if undo is not None:
             async for commands in pipelines(server, found.key, server, _PLACEHOLDER):
                 found.saved = undo.save(_PLACEHOLDER, commands, found.saved, is_small=False)
+                found.may_have_messages |= any(each[0] == b"XADD" and each[3:-1] == (b"message",) for each in commands)
         found.state = State(await large_digest(server, found.key), expires_at)
     except (NotCopied, Refused) as error:
         found.key.problem = problem_of(error)

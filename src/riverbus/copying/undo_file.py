@@ -6,8 +6,9 @@ those changes is sent to the target. Each batch is preceded by *pieces*, which c
 previous values. Each batch also points to the preceding batch, so that an undo can read the file backwards without an
 index of the keys.
 
-A crash can leave an incomplete frame at the end. The reader ignores that frame, because no change depends on it. If an
-invalid frame is followed by a valid frame, the file is corrupt, and the reader rejects the whole file.
+A crash can leave an incomplete frame at the end, and a power failure can leave holes anywhere after the last flush. The
+reader ignores both, because no change depends on those bytes. If later frames prove that an invalid frame had been
+flushed, the file is corrupt, and the reader rejects the whole file.
 """
 
 from __future__ import annotations
@@ -28,13 +29,13 @@ from msgspec import Struct
 
 from riverbus import system
 from riverbus.copying.server import Command, Stopped
-from riverbus.limits import COPY_PIECE_BYTES
 
 T = TypeVar("T")
 _MAGIC = b"riverbus copy undo file, format 1\n"
 _MARK = b"\xf5RBu"  # begins each frame, so that the reader can look for frames behind an invalid one
 _FIELDS = struct.Struct("<4scQI")  # the mark, the kind, and the payload's length and checksum
 _HEAD_BYTES = _FIELDS.size + 4  # the fields have a checksum too
+_SEARCH_BYTES = 65_536
 _HEADER, _PIECE, _BATCH, _END = b"H", b"P", b"B", b"E"
 _Piece = list[list[bytes | None]]  # commands in which None stands for the key's name
 
@@ -266,15 +267,30 @@ class UndoReader:
         self.header = self._decoded(len(_MAGIC), Header)
         offset = len(_MAGIC)
         while frame := self._frame(offset):
-            kind, payload = frame
-            if kind == _BATCH:
-                self._last = offset
-            elif kind == _END:
-                self._last, self.is_complete = self._decoded(offset, Batch).previous, True
-            offset += _HEAD_BYTES + len(payload)
-        head = self._head(offset)
-        if self._has_head_from(offset + (_HEAD_BYTES + head[1] if head else 1)):
-            raise self._damaged(offset)
+            self._note(offset, frame[0])
+            offset += _HEAD_BYTES + len(frame[1])
+        self._read_tail(offset)
+
+    def _note(self, offset: int, kind: bytes) -> None:
+        if kind == _BATCH:
+            self._last = offset
+        elif kind == _END:
+            self._last, self.is_complete = self._decoded(offset, Batch).previous, True
+
+    def _read_tail(self, hole: int) -> None:
+        """Reads the frames from the first invalid one on. Raises BadUndoFile if that frame had been flushed.
+
+        The writer flushes each batch before it appends more, so only the last frame of an unflushed tail is no piece.
+        Such a last batch is kept: undoing it changes nothing, unless the copy has applied it after all.
+        """
+        is_flushed = False
+        for offset, kind in self._heads_from(hole):
+            is_batch = kind != _PIECE and self._frame(offset) is not None
+            if is_flushed or (is_batch and self._decoded(offset, Batch).previous >= hole):
+                raise self._damaged(hole)
+            if is_batch:
+                self._note(offset, kind)
+            is_flushed = kind != _PIECE
 
     def batches(self) -> Iterator[Batch]:
         """Yields the batches, from the newest to the oldest."""
@@ -319,14 +335,16 @@ class UndoReader:
         payload = self._file.read(length)
         return (kind, payload) if crc32(payload) == checksum else None
 
-    def _has_head_from(self, offset: int) -> bool:
-        for start in range(offset, self._size, COPY_PIECE_BYTES):
-            self._file.seek(start)
-            chunk, at = self._file.read(COPY_PIECE_BYTES + len(_MARK)), -1
-            while (at := chunk.find(_MARK, at + 1)) >= 0:
-                if self._head(start + at):
-                    return True
-        return False
+    def _heads_from(self, offset: int) -> Iterator[tuple[int, bytes]]:
+        """Yields the offset and kind of each valid head, and searches for the next one behind invalid bytes."""
+        while offset < self._size:
+            if head := self._head(offset):
+                yield offset, head[0]
+                offset += _HEAD_BYTES + head[1]
+            else:
+                self._file.seek(offset + 1)
+                at = self._file.read(_SEARCH_BYTES + len(_MARK)).find(_MARK)
+                offset += 1 + (_SEARCH_BYTES if at < 0 else at)
 
     def _damaged(self, offset: int) -> BadUndoFile:
         return BadUndoFile(f"the undo file {self.path} must be intact, and is damaged at byte {offset:,}")
