@@ -171,6 +171,7 @@ async def test_tls_ends_with_close_notify_and_does_not_wait_for_the_peer(
             assert socket.socket.recv(connection, 1) == b""
 
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "trusted/cert.pem"))
+    self_signed.options &= ~ssl.OP_IGNORE_UNEXPECTED_EOF
     with socket.create_server(("127.0.0.1", 0)) as listening:
         listening.settimeout(deadline(10))
         url = f"https://127.0.0.1:{listening.getsockname()[1]}/"
