@@ -63,6 +63,28 @@ def test_a_path_finds_values_in_json_and_in_fields(node: FakeNode, text: str, fo
     assert [ids.index(message["id"]) for message in told(node, "history", channel="c", text=text)["messages"]] == found
 
 
+@pytest.mark.parametrize(
+    ("text", "body"),
+    [
+        ("иван", '{"name":"Иван"}'),
+        ("иван", r'{"name":"\u0418\u0432\u0430\u043D"}'),
+        ("García", r'{"name":"Garc\u00eda"}'),
+        (r"Garc\u00eda", r'{"name":"Garc\u00eda"}'),
+        ("García", '{"name":"Garci\u0301a"}'),
+        ('"name": "García', r'{"data":"{\"name\":\"Garc\\u00eda\"}"}'),
+        ("👍", r'"\ud83d\udc4d \ud83d \u12"'),
+        ("shop/cart", r'{"url":"shop\/cart"}'),
+        (r"App\Events", r'{"event":"App\\Events\\Paid"}'),
+        (r"c:\users", r'{"path":"C:\\Users"}'),
+        (" $.order = 1234 ", '{"order":1234}'),
+        ("1234 ", '{"order":1234}'),
+    ],
+)
+def test_a_search_finds_the_text_as_a_person_reads_it(node, text, body):
+    node.connect().do(publish(b"c", body.encode(), b'{"name":"garcia","order":123}', b"\xff\\" * 9 + b"\\" * 9 + b"u0041"))
+    assert texts(told(node, "history", channel="c", text=text)) == [body]
+
+
 def test_a_text_is_found_however_far_back(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     node.connect().do(publish(b"c", b"A Needle", *[b"hay"] * 2500, b"another needle"))
     assert texts(told(node, "history", channel="c", text="needle")) == ["another needle", "A Needle"]

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any
+from unicodedata import normalize
 
 import msgspec
 
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
 _SLOTS_MAX = 200
 _COUNTED_BYTES_PER_US = 100_000  # counting reads only the summaries of chunks
 _PATH = re.compile(r"\$((?:\.[^.\[\]=\s]+|\[\d{1,9}\])+)\s*(?:==?\s*(.*))?", re.DOTALL)
+_PLAIN_BACKSLASH = re.compile(r"\\(?!u[0-9a-fA-F]{4})")
 _KINDS = {int(kind): kind.name.lower() for kind in Kind}
 
 
@@ -49,7 +51,7 @@ def read(registry: Registry, given: Given) -> Task[object]:
     A text without capitals finds capitals, too. A text such as `$.order.id = 7` names a path in JSON, or a field of
     XADD, and the value that it must have. Without `=` any value will do.
     """
-    name, text = name_of_text(given.get("channel", "")), given.get("text", "")
+    name, text = name_of_text(given.get("channel", "")), given.get("text", "").strip()
     volume = registry.reads.volume
     is_wanted = _matcher(text)
     limit = number_of(given, "limit", 50, HISTORY_SHOWN_MAX)
@@ -99,10 +101,22 @@ def _matcher(text: str) -> Callable[[Message], bool]:
     if (path := _PATH.fullmatch(text)) is not None:
         steps, value = re.findall(r"[^.\[\]]+", path[1]), path[2]
         return lambda message: _has_at(message, steps, value)
-    wanted = text.encode()
-    if wanted == wanted.lower():
-        return lambda message: wanted in message.body.lower()
-    return lambda message: wanted in message.body
+    fold = str.casefold if text == text.lower() else str
+    wanted = fold(_as_read(text.encode()))
+    return lambda message: wanted in fold(_as_read(message.body))
+
+
+def _as_read(body: bytes) -> str:
+    r"""Returns a text as a person reads it, for example `García` for `Garc\u00eda`, also in JSON inside a JSON string.
+
+    It works on any bytes, because a searched text is usually only a part of a JSON document.
+    """
+    text = body.decode(errors="backslashreplace")
+    if "\\" in text:
+        text = text.replace("\\\\", "\\").replace("\\\\", "\\").replace("\\/", "/").replace('\\"', '"')
+        text = _PLAIN_BACKSLASH.sub(r"\\u005c", text).encode("raw_unicode_escape").decode("raw_unicode_escape")
+        text = text.encode("utf-16", errors="surrogatepass").decode("utf-16", errors="replace")  # joins surrogate pairs
+    return normalize("NFC", text).replace('": ', '":')
 
 
 def _has_at(message: Message, steps: list[str], value: str | None) -> bool:
