@@ -97,6 +97,10 @@ def set_(
     drop_old_secret: Annotated[
         bool, typer.Option("--drop-old-secret", help="Invalidate the secret that --rotate replaced.")
     ] = False,
+    keep_old_secret: Annotated[
+        bool,
+        typer.Option("--keep-old-secret", help="With --rotate, replace a lost new secret, and keep the old secret."),
+    ] = False,
     secret_file: SecretFile = None,
     secret_variable: SecretVariable = None,
     as_json: Json = False,
@@ -109,6 +113,8 @@ def set_(
         given |= {"rotate": True, "secret": given.get("secret") or new_secret()}
     if drop_old_secret:
         given["drop_old_secret"] = True
+    if keep_old_secret:
+        given["keep_old_secret"] = True
     for name in ("id", "key", "secret"):
         if name in given and given[name] is None:
             output.fail(f"{name}: must have a value, because it has no default", code=output.USAGE)
@@ -116,7 +122,7 @@ def set_(
         output.fail("a change must be given: FIELD=VALUE, --rotate or --drop-old-secret", code=output.USAGE)
     unknown = f"`riverbus app show {app_id}` says whether it has changed"
     if rotate:
-        unknown += ". If it has an old secret now, that is the one you know: set a new one with --secret-file"
+        unknown += ". If it has an old secret now, that is the one you know: repeat this with --keep-old-secret"
     changed = _change(cluster, path_of(app_id), AppChange, given, unknown)
     if as_json:
         output.print_json(changed)

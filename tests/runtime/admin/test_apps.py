@@ -233,6 +233,27 @@ async def test_a_secret_rotates_without_a_disconnect_until_the_old_one_is_droppe
             assert what(await page.recv()) == 4200
 
 
+async def test_a_lost_new_secret_is_replaced_and_the_old_one_stays(tmp_path):
+    async with running(tmp_path) as site:
+        await site.post(**SHOP)
+        lost = await site.post("/7", rotate=True)
+        assert "must come with rotate" in await site.post("/7", 400, keep_old_secret=True)
+        new = json.loads(await site.command("app", "set", "7", "--rotate", "--keep-old-secret", "--json"))
+        assert [await site.publish(fields) for fields in (SHOP, lost, new)] == [200, 401, 200]
+
+
+async def test_a_change_that_is_based_on_old_settings_is_refused(tmp_path):
+    async with running(tmp_path) as site:
+        before = (await site.post(**SHOP))["settings"]
+        first = {"webhooks": [{"url": HOOK}], "expected": {"webhooks": before["webhooks"]}}
+        saved = await site.post("/7", **first)
+        assert await site.post("/7", **first) == saved
+        second = first | {"webhooks": [{"url": "http://127.0.0.1:9/second"}], "name": "other"}
+        assert "webhooks: was changed by someone else" in await site.post("/7", 409, **second)
+        after = await site.post("/7", members=5, expected={"members": before["members"]})
+        assert after["settings"] == saved["settings"] | {"members": 5}
+
+
 async def test_nothing_shows_a_secret_and_a_shown_webhook_keeps_its_password(tmp_path) -> None:
     wrong = (
         ({"secret": "too-short-pw"}, "secret: must have 16"),

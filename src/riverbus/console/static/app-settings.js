@@ -1,5 +1,6 @@
-// An app's settings as a form. Only what was edited is sent, so two operators don't undo each other's changes. The node
-// checks all values. A setting that has no row in `GROUPS` is still shown, under its name.
+// An app's settings as a form. Only the edited settings are sent, each with the value that the edit started from, so two
+// operators don't undo each other's changes. The node checks all values. A setting that has no row in `GROUPS` is still
+// shown, under its name.
 
 import { post } from './api.js'
 import { appPath, confirmed, field, problems, readOnly, titleOf } from './app-parts.js'
@@ -20,7 +21,7 @@ const GROUPS = {
     connections_per_second: ['New connections per second', 'per address and node; 0 means no limit'],
     channels_per_connection: ['Channels per connection'],
     events_per_second: ['Events per second', 'per node; 0 means no limit'],
-    client_events_per_second: ['Client events per second', 'per client'],
+    client_events_per_second: ['Client events per second', 'per client; 0 means no limit'],
     data: ['Event size'],
   },
   Presence: {
@@ -70,12 +71,21 @@ function textOf(value) {
 const statedWebhook = (hook) => Object.fromEntries(Object.entries(hook)
   .map(([name, typed]) => [name, stated(typed, NEW_WEBHOOK[name])]).filter(([, value]) => value !== null))
 
+/** Returns the `settings` that `edits` has too. */
+const only = (edits, settings) => Object.fromEntries(Object.keys(edits).map((name) => [name, settings[name]]))
+
 export function settingsPart(page, shown) {
   let edits = {}
+  let originals = {} // the settings as they were when each was first edited
   let reasons = []
   let isBusy = false
   const ending = endingOf(page, shown)
-  const edit = (changes) => { edits = { ...edits, ...changes }; shown.draw() }
+
+  function edit(changes) {
+    originals = { ...shown.app.settings, ...only(edits, originals) }
+    edits = { ...edits, ...changes }
+    shown.draw()
+  }
 
   async function save(event) {
     event.preventDefault()
@@ -84,7 +94,8 @@ export function settingsPart(page, shown) {
     const changes = Object.entries(sent).map(([name, typed]) => [name, name === 'webhooks' ? typed.map(statedWebhook) : stated(typed, shown.app.settings[name])])
     isBusy = true
     reasons = await page.reasons(async () => {
-      const app = await post(appPath(shown.id), Object.fromEntries(changes))
+      const app = await post(appPath(shown.id), { ...Object.fromEntries(changes), expected: only(sent, originals) })
+      originals = { ...originals, ...only(sent, app.settings) }
       shown.update(app)
       edits = Object.fromEntries(Object.entries(edits).filter(([name, typed]) => typed !== sent[name])) // typed meanwhile
       confirmed('The settings were saved.', app)

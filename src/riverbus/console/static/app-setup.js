@@ -81,6 +81,8 @@ export function setupPart(page, shown) {
     shown.draw()
   }
   const rotate = change('Generate a new secret? The current secret remains valid until you drop it.', { rotate: true }, reveal)
+  const replace = change('Replace the new secret? The old secret remains valid, and backends that already use the new secret will be rejected.',
+    { rotate: true, keep_old_secret: true }, reveal)
   const drop = change('Drop the old secret? Backends that still use it will be rejected.', { drop_old_secret: true }, (app) => {
     shown.update(app)
     confirmed('The old secret was dropped.', app)
@@ -96,7 +98,7 @@ export function setupPart(page, shown) {
         h('h2', {}, 'Credentials'),
         secret && h('p', { class: 'notice', role: 'status' }, h('b', {}, 'Copy the secret now.'), ' It is not shown again once you leave this page.'),
         h('dl', { class: 'credentials' }, credential('ID', app.id), credential('Key', app.key), credential('Secret', known), credential('Streams', app.streams)),
-        readOnly(app) || rotation(app, rotate, drop),
+        readOnly(app) || rotation(app, rotate, replace, drop),
         problems(reasons)),
       h('section', { class: 'stack' },
         h('div', { class: 'head' }, h('h2', {}, 'Connect'), copyButton(snippet, chosen)),
@@ -116,6 +118,8 @@ function placeOf(http) {
 const credential = (name, value) => h('div', {}, h('dt', {}, name),
   h('dd', {}, value ? [h('code', {}, value), copyButton(value, name)] : h('span', { class: 'soft' }, 'Not shown.')))
 
-const rotation = (app, rotate, drop) => (app.has_old_secret
-  ? [h('p', {}, 'The old secret still works. Drop it once every backend has the new one.'), h('p', {}, h('button', { type: 'button', class: 'danger', onclick: drop }, 'Drop the old secret'))]
+const rotation = (app, rotate, replace, drop) => (app.has_old_secret
+  ? [h('p', {}, 'The old secret still works. Drop it once every backend has the new one. If you have lost the new secret, replace it.'),
+      h('p', {}, h('button', { type: 'button', class: 'danger', onclick: drop }, 'Drop the old secret'), ' ',
+        h('button', { type: 'button', class: 'plain', onclick: replace }, 'Replace the new secret'))]
   : [h('p', { class: 'soft' }, 'If the secret is lost or has leaked, rotate it. No client is disconnected.'), h('p', {}, h('button', { type: 'button', class: 'plain', onclick: rotate }, 'Rotate the secret'))])

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 Given = Mapping[str, Any]
 T = TypeVar("T")
 ADD_FIELDS = added_apps.FIELDS
-SET_FIELDS = (*ADD_FIELDS, "rotate", "drop_old_secret")
+SET_FIELDS = (*ADD_FIELDS, "rotate", "drop_old_secret", "keep_old_secret", "expected")
 FIELDS_WITH_DEFAULTS = tuple(name for name, field in AppSection.model_fields.items() if not field.is_required())
 TOKEN_FIELDS = ("rights", "user", "info", "ttl_s")
 BUILT_IN_SOURCE = "built-in"
@@ -135,6 +135,11 @@ async def add_app(node: AdminNode, given: Given) -> AppChange:
 async def set_app(node: AdminNode, given: Given) -> AppChange:
     app_id, changes = given["app"], {name: value for name, value in given.items() if name in ADD_FIELDS}
     rotates, drops = _flag(given, "rotate"), _flag(given, "drop_old_secret")
+    keeps, expected = _flag(given, "keep_old_secret"), given.get("expected", {})
+    if keeps and (drops or not rotates):
+        raise Refusal("keep_old_secret must come with rotate, and without drop_old_secret", status=400)
+    if not isinstance(expected, dict):
+        raise Refusal(f"expected: must be an object with settings, got {type(expected).__name__}", status=400)
     if (rotates or drops) and changes.pop("old_secret", None) is not None:
         raise Refusal("old_secret must come without rotate and drop_old_secret", status=400)
     if rotates and changes.get("secret") is None:
@@ -153,12 +158,15 @@ async def set_app(node: AdminNode, given: Given) -> AppChange:
             if str(changes.get(name, stored[name])) != stored[name]:
                 raise Refusal(f"{name}: must stay as it is: for a new id or key, add another app", status=400)
         with _checked():
-            settings = added_apps.changed(stored, changes | _old_secret(stored, changes, rotates, drops))
-        if settings == row.settings or await _write(node, AppSet(row.id, row.key, row.version, settings), unknown):
+            settings = added_apps.changed(stored, changes | _old_secret(stored, changes, rotates, drops, keeps))
+            if settings == row.settings:
+                break
+            _check_unchanged(stored, expected)
+        if await _write(node, AppSet(row.id, row.key, row.version, settings), unknown):
             break
         if node.loop.time() >= until:
             raise Refusal(f"nothing was changed: others keep changing app {app_id}. Try again")
-    only_adds_secret = rotates and not drops and changes.keys() == {"secret"}
+    only_adds_secret = rotates and not drops and not keeps and changes.keys() == {"secret"}
     if not only_adds_secret:
         await _confirm(
             node,
@@ -182,13 +190,26 @@ async def remove_app(node: AdminNode, given: Given) -> AppRemoval:
     return AppRemoval(id=app_id, unconfirmed=[])
 
 
-def _old_secret(stored: Fields, changes: Fields, rotates: bool, drops: bool) -> Fields:
+def _check_unchanged(stored: Fields, expected: Fields) -> None:
+    """Raises Refusal if a setting no longer has the value on which the caller has based a change."""
+    current = added_apps.shown(added_apps.section_of(stored))
+    if names := [name for name, value in current.items() if expected.get(name, value) != value]:
+        problem = "was changed by someone else meanwhile, so nothing was saved: repeat your change on the new value"
+        raise Refusal(*[f"{name}: {problem}" for name in names])
+
+
+def _old_secret(stored: Fields, changes: Fields, rotates: bool, drops: bool, keeps: bool) -> Fields:
     if not rotates:
         return {"old_secret": None} if drops else {}
     if changes["secret"] == stored["secret"]:  # the request is repeated
         return {}
     if "old_secret" in stored and not drops:
-        raise Refusal("the old secret of the last rotation still works: drop it, once no backend uses it")
+        if keeps:
+            return {}
+        raise Refusal(
+            "the old secret of the last rotation still works: drop it, once no backend uses it. If the new secret is "
+            "lost, rotate again with --keep-old-secret"
+        )
     return {"old_secret": stored["secret"]}
 
 
