@@ -258,6 +258,12 @@ async def come_as_a_stranger(browser: Chromium, url: str) -> None:
         await tab.until(shows("Operator access required"))
         await keep(tab, "sign-in")
         assert not await tab.run(shows("orders"))
+        await tab.run(f"document.querySelector('[name=token]').value = 'неверный'; {click('Sign in')}")
+        await tab.until(shows("can only view status", "#news"))
+        await tab.run(click("Drops", "nav"))  # the console's server passes this token on to a node
+        await tab.until(shows("Dropped messages"))
+        await tab.run(click("Channels", "nav"))
+        await tab.until(shows("Operator access required"))
         await tab.run(f"document.querySelector('[name=token]').value = {url.partition('=')[2]!r}")
         await tab.run(click("Sign in"))
         await tab.until(shows("orders.eu"))
@@ -384,7 +390,7 @@ async def test_the_console_claims_only_what_it_knows(tmp_path: Path) -> None:
             await keep(tab, "no-majority")
             for view in ("Clients", "Groups", "Drops"):
                 await tab.run(click(view, "nav"))
-                await tab.until(f"{shows(view, '[aria-current]')} && {shows('no response from node 2 and 3')}")
+                await tab.until(f"{shows(view, '[aria-current]')} && {shows('No information from node 2, node 3')}")
 
             await tab.run(click("Cluster", "nav"))
             await tab.until(shows("Pause", ".nodes li"))

@@ -24,6 +24,12 @@ def test_preact_is_the_unmodified_release_that_the_manual_names() -> None:
     assert f"preact@{version} " in (Path(__file__).parents[2] / "docs/develop/console.md").read_text()
 
 
+def test_views_read_through_their_page_so_that_it_can_report_missing_data() -> None:
+    """The trial outlives its view, and counts the messages that it could not check."""
+    direct = {path.name for path in STATIC.glob("*.js") if re.search(r"(?<![.\w])(ask|fetch)\(", path.read_text())}
+    assert direct == {"api.js", "page.js", "trial.js"}
+
+
 def test_no_view_makes_html_or_gives_a_switch_as_text() -> None:
     """Preact sets properties, and the text 'false' is true."""
     for path in STATIC.glob("*.js"):

@@ -75,13 +75,14 @@ class ConsoleServer:
             if len(body) > BODY_BYTES_MAX:
                 return _refused(413, f"the request's body must have at most {BODY_BYTES_MAX} bytes, got more")
         for client, url, token in sorted(self._upstreams(), key=lambda each: each.url != self._last):
-            said = request.headers.get("authorization") if token is None else token and f"Bearer {token}"
+            given = request.headers.get("authorization", "").encode("latin-1")  # its bytes, which may be UTF-8
+            said = given if token is None else token and f"Bearer {token}".encode()
             try:
                 answer = await client.request(
                     request.method,
                     httpx2.URL(url + request.url.path, query=request.url.query.encode()),
                     content=bytes(body),
-                    headers={"authorization": said} if said else {},
+                    headers={b"authorization": said} if said else {},
                 )
             except httpx2.ConnectError:
                 continue

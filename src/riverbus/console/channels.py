@@ -73,7 +73,7 @@ def find(registry: Registry, given: Given) -> Task[object]:
 
     It takes `match`: a part of the name, or a pattern with `*`, `?` or `[`; `order`: a key of _RANKS; `limit`.
 
-    `count` is of all that match and keep messages, or have a subscriber here. `reads_disk`: the search was costly.
+    `count` is of all that match and keep messages, or have a subscriber here.
     """
     is_wanted, order, limit = _matcher(given), _order_of(given), number_of(given, "limit", 50, CHANNELS_FOUND_MAX)
     rank, _ = _RANKS[order]
@@ -109,8 +109,7 @@ def find(registry: Registry, given: Given) -> Task[object]:
     rows = []
     for _, name in best:
         rows.append((yield from fetching(volume, partial(_found, registry, name))))
-    reads_disk = any(machine.keyspace.store.absent for machine in machines_of(registry))
-    return {"count": count, "channels": rows, "reads_disk": reads_disk}
+    return {"count": count, "channels": rows}
 
 
 def _listed(registry: Registry, channels: list[Channel]) -> Task[list[Channel]]:
@@ -167,7 +166,7 @@ def _found(registry: Registry, name: bytes) -> FoundChannel:
     return FoundChannel(text_of(name), count, size, channel.last_ms if count else 0, round(rate, 3), subscribers)
 
 
-def joined_channels(answers: list[Any], given: Given) -> object:
+def joined_channels(answers: list[Any], given: Given) -> dict[str, object]:
     """Merges all nodes' answers to a search of channels. Nodes hold the same messages, but their subscribers add up."""
     order, limit = _order_of(given), number_of(given, "limit", 50, CHANNELS_FOUND_MAX)
     found: dict[str, FoundChannel] = {}
@@ -179,7 +178,7 @@ def joined_channels(answers: list[Any], given: Given) -> object:
     _, rank = _RANKS[order]
     best = sorted(found.values(), key=lambda each: (-rank(each), each.name))[:limit]
     count = max([len(best), *(answer["count"] for answer in answers)])
-    return {"count": count, "channels": best, "reads_disk": any(answer.get("reads_disk") for answer in answers)}
+    return {"count": count, "channels": best}
 
 
 # --- one channel ------------------------------------------------------------------------------------------------------

@@ -98,7 +98,7 @@ def test_the_console_and_explain_answer_as_from_memory(node):
         assert node.told(topic, **given) == expected
     assert node.told("history", channel="long", slots="2")["times"]["counts"] == [100, 300]
     for match in ("", "apa*"):
-        assert node.told("channels", match=match) == warm.told("channels", match=match) | {"reads_disk": True}
+        assert node.told("channels", match=match) == warm.told("channels", match=match)
 
 
 def test_a_parked_read_keeps_its_place_and_needs_no_turns(node, client):

@@ -94,6 +94,25 @@ def test_a_bound_that_is_reached_counts_and_so_does_the_age(make_node) -> None:
             assert found.late.left_s == 0, "it has lost some"
 
 
+@pytest.mark.parametrize("burst", [500, 1000])
+def test_a_burst_that_has_ended_predicts_no_loss_before_the_age_limit(make_node, burst: int) -> None:
+    node = make_node(Rules(default=ChannelRule(count=1000, age_ms=300_000)))
+    node.registry.connections.subscriber_bytes_max = 0
+    publisher, slow = node.connect(), node.connect()
+    slow.do(Subscribe("channel", (b"a",)))
+    slow.session.on_blocked()
+    for _ in range(2):
+        publisher.do(publish(b"a", *[b"x"] * (burst // 2)))
+        node.advance(1)
+    [during] = clients(node, late="")
+    assert during.late is not None
+    assert during.late.left_s == pytest.approx(2 if burst == 500 else 0, abs=0.1)
+    node.advance(3)
+    [after] = clients(node, late="")
+    assert after.late is not None
+    assert after.late.left_s == pytest.approx(295, abs=0.1)
+
+
 def test_who_came_too_late_for_the_history_is_remembered(make_node) -> None:
     node = make_node(Rules(default=ChannelRule(count=2)))
     client = node.connect(3)

@@ -4,9 +4,6 @@
 
 let token = sessionStorage.getItem('riverbus-token')
 
-/** Whether the node answered the last request. */
-export let isAnswering = true
-
 export const hasToken = () => token !== null
 
 export function useToken(text) {
@@ -19,22 +16,43 @@ export function useToken(text) {
 export function takeToken() {
   const found = /^#token=(.+)$/.exec(location.hash)
   if (!found) return
-  useToken(decodeURIComponent(found[1]))
+  try {
+    useToken(decodeURIComponent(found[1]))
+  } catch {
+    useToken(found[1]) // it has a % that starts no escape
+  }
   history.replaceState(null, '', '#/')
 }
 
-/** The node's reasons, in its own words. `status` is 0 if there was no answer. */
+/** A header consists of bytes, so the token is sent in UTF-8. A header cannot contain control characters. */
+const bearer = () => `Bearer ${Array.from(new TextEncoder().encode(token.replace(/\p{Cc}/gu, encodeURIComponent)), (byte) => String.fromCharCode(byte)).join('')}`
+
+/** The node's reasons, in its own words. `status` is 0 if there was no answer. `isChange` is false for a read. */
 export class Refused extends Error {
-  constructor(status, reasons) {
+  constructor(status, reasons, isChange) {
     super(reasons.join('; '))
     this.status = status
     this.reasons = reasons
+    this.isChange = isChange
   }
 }
 
+/** Views call `page.ask` instead, which tells the user when the data is not current. */
 export const ask = (path, given = {}, signal = null) => send('GET', `${path}?${new URLSearchParams(given)}`, undefined, signal)
 
-export const post = (path, given, signal = null) => send('POST', path, JSON.stringify(given), signal)
+const changing = new Set()
+
+/** Makes a change, unless the same change is still waiting for its answer. Leaving the view does not cancel a change. */
+export async function post(path, given) {
+  const body = JSON.stringify(given)
+  if (changing.has(path + body)) throw new Refused(409, ['this action is already in progress'], true)
+  changing.add(path + body)
+  try {
+    return await send('POST', path, body, null)
+  } finally {
+    changing.delete(path + body)
+  }
+}
 
 /** In users' data, an integer that JavaScript would round keeps its digits for `JSON.stringify`. */
 const exactly = (_, value, { source = '' } = {}) =>
@@ -42,28 +60,29 @@ const exactly = (_, value, { source = '' } = {}) =>
 const USERS_DATA = /\/(log|members)\?/
 
 async function send(method, path, body, signal) {
-  const late = AbortSignal.timeout(method === 'GET' ? 8000 : 20000) // a change may wait for a silent node's lease
+  const isChange = method !== 'GET'
+  const late = AbortSignal.timeout(isChange ? 20000 : 8000) // a change may wait for a silent node's lease
   let answer, text
   try {
     answer = await fetch(path, {
       method,
       body,
-      headers: token ? { authorization: `Bearer ${token}` } : {},
+      headers: token ? { authorization: bearer() } : {},
       credentials: 'omit',
       signal: signal ? AbortSignal.any([signal, late]) : late,
     })
     text = await answer.text()
-    isAnswering = true
   } catch (error) {
     if (signal?.aborted) throw error
-    isAnswering = false
-    if (method === 'GET') throw new Refused(0, ['the node is not responding: check that it is running'])
-    throw new Refused(0, ['the node did not respond: check whether the change was made before you try again'])
+    const advice = isChange ? 'check whether the change was made before you try again' : 'check that it is running'
+    throw new Refused(0, [`the node did not respond: ${advice}`], isChange)
   }
-  let said = text.trim()
+  let said
   try {
     said = JSON.parse(text, USERS_DATA.test(path) ? exactly : undefined)
-  } catch { /* refusals of tokens are plain text */ }
-  if (!answer.ok) throw new Refused(answer.status, said.reasons ?? [String(said).slice(0, 300)])
+  } catch { // refusals of tokens are plain text, and so are a proxy's pages
+    if (answer.ok) throw new Refused(answer.status, ['the response is not JSON: check the proxy in front of the node'], isChange)
+  }
+  if (!answer.ok) throw new Refused(answer.status, said?.reasons ?? [text.trim().slice(0, 300) || `the response has status ${answer.status}`], isChange)
   return said
 }

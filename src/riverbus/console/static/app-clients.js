@@ -1,10 +1,9 @@
 // Who is in an app now: its occupied channels, the members of one, and the search for connections.
 
-import { ask } from './api.js'
-import { appLink, appPath, empty, problems, processName, silences, withValues } from './app-parts.js'
+import { appLink, appPath, empty, withValues } from './app-parts.js'
 import { asText } from './app-record.js'
 import { h } from './dom.js'
-import { count, duration, many } from './figures.js'
+import { count, duration, many, processName } from './figures.js'
 import { link } from './page.js'
 
 const TYPING_MS = 250
@@ -12,16 +11,13 @@ const CHANNELS_SHOWN = 8 // of one connection
 
 /** Polls a route. `state.found` is its last answer, and `state.search` draws a field for the parameter `name`. */
 export function polled(page, { id, draw }, route, fixed, name = '') {
-  const state = { found: null, reasons: [], text: page.given[name] ?? '', asked: '' }
+  const state = { found: null, text: page.given[name] ?? '', asked: '' }
   let typing
 
   async function poll() {
     const asked = state.text.trim()
-    let found = null
-    const reasons = await page.reasons(async () => {
-      found = await ask(appPath(id, route), withValues({ ...fixed, [name]: asked }), page.signal)
-    })
-    if (asked === state.text.trim()) Object.assign(state, { found, reasons, asked })
+    const found = await page.attempt(() => page.ask(appPath(id, route), withValues({ ...fixed, [name]: asked })))
+    if (asked === state.text.trim()) Object.assign(state, { found, asked })
     draw()
   }
   function type(event) {
@@ -47,7 +43,6 @@ export function channelsPart(page, shown) {
     h('span', { class: 'name' }, name), h('span', {}, members !== null && many(members, 'member')), h('span', { class: 'when' }, many(subscribers, 'subscriber')))
   return () => [
     state.search('Channel name prefix'),
-    problems(state.reasons),
     state.found && [
       counted(state.found.count, state.found.channels, 'occupied channel'),
       h('div', { class: 'rows occupied' }, state.found.channels.map(row)),
@@ -68,10 +63,10 @@ function oneChannel(page, shown, channel) {
     h('div', { class: 'title' }, h('h2', { class: 'name' }, channel),
       h('p', { class: 'links' }, h('a', { href: appLink(id, { channel }) }, 'View log'),
         shown.app && h('a', { href: link('channel', { channel: shown.app.settings.prefix + channel }) }, 'View history'))),
-    members && [problems(members.reasons), members.found && [
+    members && members.found && [
       counted(members.found.count, members.found.members, 'member') || h('p', { class: 'soft' }, 'The channel has no members.'),
       h('div', { class: 'rows members' }, members.found.members.map(row)),
-    ]],
+    ],
     connectionList(id, connections, h('p', { class: 'soft' }, 'No client is subscribed.')),
   ]
 }
@@ -87,13 +82,9 @@ export function connectionsPart(page, shown) {
   ]
 }
 
-const connectionList = (id, { found, reasons }, nobody) => [
-  problems(reasons),
-  found && [
-    silences(found.silent),
-    counted(found.count, found.connections, 'connection', 'newest') || nobody,
-    h('div', { class: 'rows connections' }, found.connections.map((each) => connection(id, each))),
-  ],
+const connectionList = (id, { found }, nobody) => found && [
+  counted(found.count, found.connections, 'connection', 'newest') || nobody,
+  h('div', { class: 'rows connections' }, found.connections.map((each) => connection(id, each))),
 ]
 
 function connection(id, { socket_id: socket, process, address, transport, age_s: age, user, channels, members, stream }) {

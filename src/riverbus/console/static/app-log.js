@@ -1,13 +1,12 @@
 // An app's live log. Kinds are filtered here, so that choosing one loses nothing. A user, socket, channel or stream is
 // filtered by the nodes, before their limits apply: that is how one client is followed in a busy app.
 
-import { ask } from './api.js'
 import { foldOf, folded } from './app-answer.js'
-import { appLink, appPath, empty, problems, processNames, silences, withValues } from './app-parts.js'
+import { appLink, appPath, empty, withValues } from './app-parts.js'
 import { KINDS, recordRow } from './app-record.js'
 import { eventForm } from './app-send.js'
 import { h } from './dom.js'
-import { count, many, time } from './figures.js'
+import { count, many, processNames, time } from './figures.js'
 
 const KEPT_OF_A_KIND = 200 // so a flood of events pushes out no refusal
 const SHOWN = 200
@@ -20,20 +19,15 @@ export class Log {
   added = 0
   leftOut = 0
   lapse = null // { at, processes }
-  silent = {}
-  reasons = []
   isLive = false
 
   /** Polls for as long as this page lasts. */
   follow(page, id, subject, draw) {
     page.every(1000, async () => {
-      let answer = null
-      const reasons = await page.reasons(async () => {
-        answer = await ask(appPath(id, '/log'), withValues({ ...subject, after: this.next }), page.signal)
-      })
+      const answer = await page.attempt(() => page.ask(appPath(id, '/log'), withValues({ ...subject, after: this.next }), this))
       if (page.signal.aborted) return // the next page has the cursor
       if (answer) this.take(answer)
-      Object.assign(this, { reasons, isLive: answer !== null })
+      this.isLive = Boolean(answer)
       draw()
     })
   }
@@ -52,9 +46,9 @@ export class Log {
       .filter(({ record: { kind } }) => (counts[kind] = (counts[kind] ?? 0) + 1) <= KEPT_OF_A_KIND).reverse()
   }
 
-  take({ records, next, left_out: leftOut, lapsed, silent }) {
+  take({ records, next, left_out: leftOut, lapsed }) {
     this.add(records)
-    Object.assign(this, { next, silent })
+    this.next = next
     this.leftOut += leftOut
     if (lapsed.length) this.lapse = { at: Date.now(), processes: lapsed }
   }
@@ -74,7 +68,8 @@ export class Log {
   }
 }
 
-export function logPart(page, { id, draw, log: whole, draft }) {
+export function logPart(page, shown) {
+  const { id, draw, log: whole, draft } = shown
   const subject = withValues(Object.fromEntries(Object.keys(SUBJECTS).map((name) => [name, page.given[name]])))
   const isNarrowed = Object.keys(subject).length > 0
   const log = isNarrowed ? whole.narrowed(subject) : whole
@@ -82,6 +77,12 @@ export function logPart(page, { id, draw, log: whole, draft }) {
   const form = eventForm(page, id, draft, draw)
   let kind = Object.hasOwn(KINDS, page.given.kind ?? '') ? page.given.kind : ''
   let paused = null // { rows, added } of that moment; the log goes on behind it
+  let failures = null // of webhooks. Their retries may be far apart, so the log alone would not show them
+  page.every(3000, async () => {
+    const { nodes } = await page.ask('api/status')
+    failures = Object.values(nodes).flatMap((node) => node.webhooks?.[id]?.failures ?? [])
+    draw()
+  })
 
   const doing = (act) => () => { act(); draw() }
   const pause = doing(() => { paused = paused ? null : { rows: log.rows, added: log.added } })
@@ -99,6 +100,7 @@ export function logPart(page, { id, draw, log: whole, draft }) {
     const rows = paused?.rows ?? log.rows
     const fitting = rows.filter((row) => !kind || KINDS[kind].includes(row.record.kind))
     const state = paused ? `Paused, ${count(log.added - paused.added)} new` : log.isLive ? 'Live' : 'Waiting'
+    const isUnused = !isNarrowed && shown.app?.connections === 0 && failures?.length === 0
     return [
       h('div', { class: 'tools' },
         h('form', { role: 'search', onsubmit: follow },
@@ -112,12 +114,11 @@ export function logPart(page, { id, draw, log: whole, draft }) {
       chips(rows, kind, choose),
       isNarrowed && h('p', { class: 'soft only' }, 'Only ', Object.entries(subject).map(([name, value], at) => [at > 0 && ' and ', `${SUBJECTS[name]} `, h('code', {}, value)]),
         '. ', h('a', { href: appLink(id, { kind }) }, 'Show all')),
-      problems(log.reasons),
-      silences(log.silent),
+      failures?.map(webhookFailure),
       omissions(log),
       h('div', { class: 'rows log' }, fitting.slice(-SHOWN).reverse().map((row) => recordRow(row, id, draw))),
       fitting.length >= SHOWN && h('p', { class: 'soft' }, `These are the newest ${SHOWN}.${kind ? '' : ' Choose a kind to see older ones.'}`),
-      !fitting.length && nothing(id, rows.length > 0, paused),
+      !fitting.length && (log.isLive || paused) && nothing(id, rows.length > 0, paused, isUnused),
     ]
   }
 }
@@ -134,9 +135,12 @@ const omissions = ({ leftOut, lapse }) => [
     'Recording stops soon after you leave or hide this page, so keep it open in a separate window.'),
 ]
 
-function nothing(id, hasOthers, paused) {
+const webhookFailure = ({ url, last_error: error, is_failing: isFailing, dropped }) => h('p', { class: 'notice refused' },
+  `The webhook ${url} ${isFailing ? 'is failing' : 'has failed'}${error && `: ${error}`}.`, dropped > 0 && ` ${many(dropped, 'event was', 'events were')} dropped.`)
+
+function nothing(id, hasOthers, paused, isUnused) {
   if (paused) return empty('The log is paused', 'Resume it to see new records.')
   if (hasOthers) return empty('Nothing of this kind yet', 'Choose “all” to see the other records.')
-  return empty('Waiting for activity', 'Keep this log visible, and reload your page or send an event. If nothing appears, your page is not reaching Riverbus, so check ',
-    h('a', { href: appLink(id, { part: 'setup' }) }, 'its host and port'), '.')
+  return empty('Waiting for activity', 'Apart from refusals, the log records only what happens while it is open. Keep it visible, and reload your page or send an event.',
+    isUnused && [' If your page does not connect, check ', h('a', { href: appLink(id, { part: 'setup' }) }, 'its host and port'), '.'])
 }

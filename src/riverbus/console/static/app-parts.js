@@ -1,9 +1,8 @@
 // What the views of apps share.
 
 import { h } from './dom.js'
+import { processNames } from './figures.js'
 import { link, say } from './page.js'
-
-const NAMED = 4 // of a list of processes: a cluster may have hundreds
 
 export const SOURCES = { command: 'added at run time', configuration: 'in the configuration', 'built-in': 'built in' }
 
@@ -15,17 +14,8 @@ export const appLink = (id, given = {}) => link('app', withValues({ id, ...given
 
 export const appPath = (id, rest = '') => `api/apps/${encodeURIComponent(id)}${rest}`
 
-/** The API writes `2` for a node, and `2/worker-1` for a gateway there. */
-export const processName = (name) => name.replace(/^(\d+)\/(.*)/s, '$2 of $1').replace(/(^| of )(\d+)$/, '$1node $2')
-
-export const processNames = (names) => names.slice(0, NAMED).map(processName).join(', ') + (names.length > NAMED ? ` and ${names.length - NAMED} more` : '')
-
 export const uncounted = (answer) => answer.uncounted.length > 0
   && h('p', { class: 'notice' }, `The connections of ${processNames(answer.uncounted)} are not counted, because there was no response.`)
-
-/** One note for each reason. */
-export const silences = (silent) => [...new Set(Object.values(silent))].map((reason) => h('p', { class: 'notice' },
-  `No information from ${processNames(Object.keys(silent).filter((name) => silent[name] === reason))}: ${reason}.`))
 
 /** Reports a change, with the processes that may not know it yet. */
 export const confirmed = (text, { unconfirmed }) =>

@@ -1,9 +1,9 @@
 // One record of an app's log: a line, which opens to all that is known of it.
 
-import { appLink, processName } from './app-parts.js'
+import { appLink } from './app-parts.js'
 import { copyButton } from './copy.js'
 import { h } from './dom.js'
-import { bytes, time } from './figures.js'
+import { bytes, processName, time } from './figures.js'
 import { payload } from './message.js'
 import { link } from './page.js'
 

@@ -18,7 +18,7 @@ export function eventForm(page, id, draft, draw) {
     say('')
     draw()
     reasons = await page.reasons(async () => {
-      await post(appPath(id, '/events'), { channel: draft.channel.trim(), name: draft.name.trim(), data: draft.data || '{}' }, page.signal)
+      await post(appPath(id, '/events'), { channel: draft.channel.trim(), name: draft.name.trim(), data: draft.data || '{}' })
       say('The event was sent.')
     })
     isBusy = false

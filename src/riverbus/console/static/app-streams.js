@@ -1,9 +1,9 @@
 // An app's streams: a page of them, and one with its readers and messages. The list is a scan, so it is not polled.
 
 import { polled } from './app-clients.js'
-import { appLink, appPath, empty, problems, processName, silences, withValues } from './app-parts.js'
+import { appLink, appPath, empty, withValues } from './app-parts.js'
 import { h } from './dom.js'
-import { bytes, count, duration, many } from './figures.js'
+import { bytes, count, duration, many, processName } from './figures.js'
 import { link } from './page.js'
 import { SCAN_PAGE, inline, name, scan } from './stored.js'
 
@@ -65,10 +65,9 @@ export function streamsPart(page, shown) {
     found.next && !found.isSearching && h('a', { href: appLink(id, { part: 'streams', match, cursor: found.next }) }, found.rows.length < SCAN_PAGE ? 'Continue search' : 'Next page'))
 
   function results() {
-    if (found.refusal) return [problems([found.refusal]), pager('')]
+    if (found.hasFailed) return pager('')
     if (!found.rows.length && !found.next && !cursor) return noStreams(shown.app, match)
     return [
-      silences(found.silent),
       pager(summary(found, cursor)),
       h('div', { class: 'rows streams' }, found.rows.map((each) => row(id, each))),
       found.rows.length > 20 && pager(''),
@@ -120,7 +119,6 @@ function oneStream(page, shown) {
     found.writer?.end && h('p', {}, (found.writer.attempt ? ENDS : ENDS_WITHOUT_WRITER)[found.writer.end]),
     found.text && h('div', { class: 'payload answer-text', tabindex: 0, role: 'region', 'aria-label': 'Text of the stream' }, found.text),
     found.text && found.is_text_cut && h('p', { class: 'soft' }, 'Only the beginning of the text is shown.'),
-    silences(found.silent),
     h('p', { class: 'soft' }, found.reader_count ? `${many(found.reader_count, 'live reader')}.` : 'No live readers.',
       found.readers.length < found.reader_count && ` Showing ${count(found.readers.length)} of them.`),
     h('div', { class: 'rows readers' }, found.readers.map((each) => reader(id, each))),
@@ -132,7 +130,6 @@ function oneStream(page, shown) {
 
   return () => [
     h('div', { class: 'title' }, h('h2', { class: 'name' }, name(stream)), h('p', { class: 'links' }, h('a', { href: appLink(id, { stream }) }, 'View log'))),
-    problems(state.reasons),
     state.found && (state.found.type === 'stream' ? contents(state.found) : missing(state.found)),
   ]
 }

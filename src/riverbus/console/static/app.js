@@ -2,7 +2,7 @@
 //
 // A view is a function that gets a `page` and draws into it. It runs until another one is opened.
 
-import { ask, hasToken, takeToken, useToken } from './api.js'
+import { hasToken, takeToken, useToken } from './api.js'
 import { apps } from './apps.js'
 import { channel } from './channel.js'
 import { channels } from './channels.js'
@@ -15,7 +15,7 @@ import { key } from './key.js'
 import { keys } from './keys.js'
 import { message } from './message.js'
 import { oneApp } from './one-app.js'
-import { Page, link, lose, say } from './page.js'
+import { Page, link, say } from './page.js'
 import * as pulse from './pulse.js'
 
 const VIEWS = { cluster, apps, app: oneApp, channels, channel, message, keys, key, clients, groups, drops }
@@ -71,6 +71,19 @@ document.addEventListener('keydown', (event) => {
   moveAmongRows(event)
 })
 
+// The second click of a double click, or a held Enter key, would repeat an action or hit the button that has replaced it.
+function ignore(event) {
+  event.preventDefault()
+  event.stopPropagation()
+}
+$('view').addEventListener('click', (event) => {
+  if (event.detail > 1 && /** @type {Element} */ (event.target).closest('button')) ignore(event)
+}, { capture: true })
+$('view').addEventListener('keydown', (event) => {
+  const isNewLine = event.target instanceof HTMLTextAreaElement && !event.ctrlKey && !event.metaKey
+  if (event.repeat && event.key === 'Enter' && !isNewLine) ignore(event)
+}, { capture: true })
+
 /** Up and down, from the search field into the list and through it. */
 function moveAmongRows(event) {
   const stops = [$('search'), ...document.querySelectorAll('a.row, summary.row')].filter(Boolean)
@@ -103,18 +116,18 @@ function locked(needsOperator) {
         h('button', {}, 'Sign in')))
 }
 
-async function start(isNew = false) {
-  try {
-    rights = await ask('api/rights')
-  } catch {
-    lose(true)
-    setTimeout(start, 1000)
-    return
-  }
-  lose(false)
-  if (isNew && !rights.may_read) say('The node does not accept this token.')
-  if (isNew && rights.may_read && !rights.may_operate) say('This token can only view status and metrics.')
-  open()
+/** Shows an empty page until the node has said what this token may do. */
+function start(isNew = false) {
+  rights = null
+  page?.end()
+  page = new Page(null, {}, rights, start)
+  frame()
+  page.every(1000, async () => {
+    rights = await page.ask('api/rights')
+    if (isNew && !rights.may_read) say('The node does not accept this token.')
+    if (isNew && rights.may_read && !rights.may_operate) say('This token can only view status and metrics.')
+    open()
+  })
 }
 
 function open() {
@@ -128,7 +141,7 @@ function open() {
     page.draw(locked(rights.may_read))
     return
   }
-  page.every(1000, () => pulse.poll(page.signal))
+  page.every(1000, () => pulse.poll(page)) // so every view notices a node that does not respond
   VIEWS[view](page)
 }
 

@@ -1,6 +1,6 @@
 // All apps, and the form that adds one. The node sends the whole list, which is filtered here.
 
-import { ask, post } from './api.js'
+import { post } from './api.js'
 import { reveal } from './app-setup.js'
 import { SOURCES, appLink, field, problems, titleOf, uncounted } from './app-parts.js'
 import { h } from './dom.js'
@@ -40,7 +40,7 @@ function all(page) {
 
   draw()
   page.every(3000, async () => {
-    found = await ask('api/apps', {}, page.signal)
+    found = await page.ask('api/apps')
     found.apps.sort((one, other) => byName(titleOf(one), titleOf(other)))
     draw()
   }, 20)

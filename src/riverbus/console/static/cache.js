@@ -1,9 +1,7 @@
 // How the keys do as a cache. Each node counts the reads that it serves, and every eviction, since its own start.
 
-import { ask } from './api.js'
 import { h } from './dom.js'
 import { many } from './figures.js'
-import { unheard } from './page.js'
 import { fact } from './stored.js'
 
 /** What the nodes' statuses say of the cache. Earlier releases say nothing. */
@@ -13,14 +11,14 @@ export const evicts = (status) => cachesOf(status).some((each) => each.policy !=
 
 /** Asks now and then. The function that it returns shows the last answer. */
 export function cache(page, draw) {
-  let status = { nodes: {}, silent: {} }
+  let status = { nodes: {} }
   page.every(3000, async () => {
-    status = await ask('api/status', {}, page.signal)
+    status = await page.ask('api/status')
     draw()
   })
   return () => {
     const caches = cachesOf(status)
-    return caches.length > 0 && h('section', { class: 'cache' }, facts(caches), unheard(status.silent))
+    return caches.length > 0 && h('section', { class: 'cache' }, facts(caches))
   }
 }
 

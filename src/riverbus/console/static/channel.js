@@ -1,9 +1,9 @@
 // One channel: its history, whoever listens to it, and the rule that it follows. A message can be published by hand.
 
-import { ask, post } from './api.js'
+import { post } from './api.js'
 import { bars } from './charts.js'
 import { h } from './dom.js'
-import { after, bytes, count, duration, many, rate, time, timeOf } from './figures.js'
+import { after, bytes, count, duration, isTime, many, rate, time, timeOrId } from './figures.js'
 import { link, say } from './page.js'
 
 const SLOTS = 120
@@ -13,30 +13,36 @@ const NO_LIMIT = 2 ** 60
 
 export function channel(page) {
   const name = page.given.channel ?? ''
-  const view = { nodes: {}, messages: [], next: null, times: null, isLive: !page.given.before, text: page.given.text ?? '', typed: page.given.text ?? '', skipped: 0, added: null, isSearching: false }
+  const view = { nodes: {}, silent: {}, messages: [], next: null, times: null, isLive: !page.given.before, text: page.given.text ?? '', typed: page.given.text ?? '', skipped: 0, added: null }
   let typing
-  let reads = 0 // answers may overtake each other: only that of the last read is shown
+  let unanswered = null // the last read, until it has succeeded: { before, isMore, hasFailed }
 
   /** Read the newest messages, or those before an id. */
   async function read(before = null, isMore = false) {
     const asked = { channel: name, limit: PAGE, slots: isMore ? 0 : SLOTS, ...(view.text && { text: view.text }), ...(before && { before }) }
-    view.isSearching = Boolean(view.text)
     if (isMore) view.isLive = false // new messages would push out what is being read
-    const number = ++reads
-    const answer = await ask('api/history', asked, page.signal)
-    if (number !== reads) return
+    const request = { before, isMore, hasFailed: false }
+    unanswered = request
+    const answer = await page.ask('api/history', asked).catch((error) => {
+      request.hasFailed = true
+      throw error
+    })
+    if (request !== unanswered) return // answers may overtake each other: only that of the last read is shown
+    unanswered = null
     view.messages = isMore ? [...view.messages, ...answer.messages] : answer.messages
-    Object.assign(view, { next: answer.next, added: answer.added, times: isMore ? view.times : answer.times, isSearching: false })
+    Object.assign(view, { next: answer.next, added: answer.added, times: isMore ? view.times : answer.times })
     draw()
   }
 
   /** What has come since. When it is too much to read, only the newest are shown, and how many were passed over. */
   async function follow() {
-    if (!view.isLive || view.text || view.isSearching) return
+    if (unanswered?.hasFailed) return read(unanswered.before, unanswered.isMore)
+    if (!view.isLive || view.text || unanswered) return
     const newest = view.messages[0]?.id
-    const answer = await ask('api/history', { channel: name, limit: PAGE, slots: SLOTS, ...(newest && { after: newest }) }, page.signal)
+    const answer = await page.ask('api/history', { channel: name, limit: PAGE, slots: SLOTS, ...(newest && { after: newest }) })
     if (!view.isLive || view.text || newest !== view.messages[0]?.id) return
-    const more = Math.max(0, answer.added - (view.added ?? answer.added))
+    const more = answer.added - view.added
+    if (more < 0) return read() // the stream was deleted
     view.skipped = answer.next ? Math.max(1, more - answer.messages.length) : 0 // an erased one was not passed over
     view.messages = view.skipped ? answer.messages : [...answer.messages, ...view.messages].slice(0, 2 * PAGE)
     if (view.skipped) view.next = answer.messages.at(-1)?.id ?? null
@@ -68,7 +74,7 @@ export function channel(page) {
   async function publish(event) {
     event.preventDefault()
     const { text } = event.target.elements
-    const done = await page.attempt(() => post('api/publish', { channel: name, text: text.value }, page.signal))
+    const done = await page.attempt(() => post('api/publish', { channel: name, text: text.value }))
     if (!done) return
     say(done.id === '0-0' ? 'Published. Messages on this channel are not retained and have no IDs.' : `Published with ID ${done.id}.`)
     text.value = ''
@@ -82,7 +88,7 @@ export function channel(page) {
     page.draw(
       h('p', { class: 'path' }, h('a', { href: link('channels') }, 'Channels')),
       h('h1', { class: 'name' }, name),
-      one && h('p', { class: 'soft' }, facts(one, reports)),
+      one && h('p', { class: 'soft' }, facts(one, reports, view.silent)),
       h('div', { class: 'sides' },
         h('section', { class: 'history' },
           h('div', { class: 'head' }, h('h2', {}, 'History'),
@@ -90,10 +96,10 @@ export function channel(page) {
               oninput: (event) => search(event.target.value) }),
             h('button', { type: 'button', class: 'plain', 'aria-pressed': String(view.isLive), onclick: hold },
               view.isLive ? 'Pause' : 'Follow')),
-          view.times && scrubber(view.times, jump),
+          view.times && isTime(view.times.first_ms) && isTime(view.times.last_ms) && scrubber(view.times, jump),
           view.skipped > 0 && h('p', { class: 'soft' }, `Messages arrive too quickly to show them all: ${count(view.skipped)} were skipped.`),
           h('div', { class: 'rows messages' }, view.messages.map((message) => line(name, message))),
-          !view.messages.length && h('p', { class: 'soft' }, view.isSearching ? 'Searching …' : view.text ? view.next ? 'None of the messages searched so far matches.' : 'No message matches.' : view.isLive ? 'The channel has no retained messages.' : 'There are no earlier messages.'),
+          !view.messages.length && h('p', { class: 'soft' }, unanswered ? view.text && 'Searching …' : view.text ? view.next ? 'None of the messages searched so far matches.' : 'No message matches.' : view.isLive ? 'The channel has no retained messages.' : 'There are no earlier messages.'),
           view.next && h('button', { type: 'button', class: 'plain', onclick: () => page.attempt(() => read(view.next, true)) }, view.text ? 'Search further back' : 'Older messages')),
         h('aside', {},
           h('form', { class: 'publish', onsubmit: publish },
@@ -107,8 +113,10 @@ export function channel(page) {
   }
 
   page.attempt(() => read(page.given.before ?? null)).then(() => page.every(1000, follow))
+  draw()
   page.every(2000, async () => {
-    view.nodes = (await ask('api/channel', { channel: name }, page.signal)).nodes
+    const { nodes, silent } = await page.ask('api/channel', { channel: name })
+    Object.assign(view, { nodes, silent })
     const gone = Math.max(...Object.values(view.nodes).map((node) => node.added - node.messages)) // erased, or too old
     if (gone !== view.gone && view.isLive && !view.text) await read()
     else draw()
@@ -116,11 +124,12 @@ export function channel(page) {
   })
 }
 
-function facts(one, reports) {
+function facts(one, reports, silent) {
   const listening = reports.reduce((sum, node) => sum + node.listeners, 0)
   return [
     one.messages ? `Retains ${many(one.messages, 'message')} (${bytes(one.bytes)}), and receives ${rate(one.rate)} per second. ` : 'No messages are retained. ',
-    listening ? `${many(listening, 'subscription')} on ${many(reports.filter((node) => node.listeners).length, 'node')}.` : 'No subscribers.',
+    listening ? `${many(listening, 'subscription')} on ${many(reports.filter((node) => node.listeners).length, 'node')}.`
+      : Object.keys(silent).length ? 'The number of subscribers is unknown.' : 'No subscribers.',
   ]
 }
 
@@ -144,7 +153,7 @@ function scrubber({ first_ms: first, last_ms: last, counts }, jump) {
 
 function line(channelName, message) {
   return h('a', { class: 'row', key: message.id, href: link('message', { channel: channelName, id: message.id }) },
-    h('time', {}, time(timeOf(message.id))),
+    h('time', {}, timeOrId(message.id)),
     h('span', { class: 'text' }, message.fields
       ? message.fields.map(([field, value]) => [h('b', {}, field), ` ${value} `])
       : message.text || h('em', {}, 'empty')),

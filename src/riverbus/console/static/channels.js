@@ -1,8 +1,7 @@
 // Finds channels. The node searches all of them, so it is asked only when somebody has stopped typing.
 
-import { ask } from './api.js'
 import { h } from './dom.js'
-import { ago, bytes, count, many, rate } from './figures.js'
+import { ago, bytes, count, isTime, many, rate } from './figures.js'
 import { link } from './page.js'
 
 const ORDERS = { latest: 'newest message first', messages: 'most messages first', bytes: 'largest first', name: 'by name' }
@@ -15,7 +14,7 @@ export function channels(page) {
 
   const poll = async () => {
     const asked = { match, order, limit: 100 }
-    const answer = await ask('api/channels', asked, page.signal)
+    const answer = await page.ask('api/channels', asked)
     if (asked.match === match && asked.order === order) found = answer
     draw()
   }
@@ -41,12 +40,12 @@ export function channels(page) {
           h('span', { class: 'minor' }, channel.messages ? bytes(channel.bytes) : ''),
           h('span', { class: 'minor' }, channel.messages ? `${rate(channel.rate)}/s` : ''),
           h('span', {}, channel.subscribers ? many(channel.subscribers, 'subscriber') : ''),
-          h('span', { class: 'when' }, channel.latest_ms ? ago(channel.latest_ms) : '')))))
+          h('span', { class: 'when' }, isTime(channel.latest_ms) ? ago(channel.latest_ms) : '')))))
   }
 
   draw()
   document.getElementById('search').focus({ preventScroll: true })
-  page.every(3000, () => found?.reads_disk || poll(), 150) // a search of the disk is not repeated unasked
+  page.every(3000, poll, 150) // a search may read the disk
 }
 
 function summary({ count: all, channels: shown }, match) {

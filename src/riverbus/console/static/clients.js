@@ -1,10 +1,10 @@
 // Who is connected to which node, what each is subscribed to, and how far behind it is.
 
-import { ask, post } from './api.js'
+import { post } from './api.js'
 import { tone } from './charts.js'
 import { h } from './dom.js'
 import { bytes, count, duration, many, rate } from './figures.js'
-import { link, say, unheard } from './page.js'
+import { link, say } from './page.js'
 
 const SORTS = { delivered_bytes: 'most received', published_bytes: 'most published', unread_bytes: 'most unread', late: 'lagging' }
 
@@ -15,10 +15,10 @@ export function clients(page) {
 
   async function poll() {
     const asked = { ...(match && { match }), ...(sort === 'late' ? { late: 1 } : { sort }), limit: 100 }
-    const { nodes, silent } = await ask('api/clients', asked, page.signal)
+    const { nodes } = await page.ask('api/clients', asked)
     const all = Object.entries(nodes).flatMap(([node, report]) => report.clients.map((client) => ({ ...client, node })))
     const weight = sort === 'late' ? (client) => -(client.late?.left_s ?? Infinity) : (client) => client[sort]
-    found = { silent, clients: all.sort((a, b) => weight(b) - weight(a)), count: Object.values(nodes).reduce((sum, report) => sum + report.count, 0) }
+    found = { clients: all.sort((a, b) => weight(b) - weight(a)), count: Object.values(nodes).reduce((sum, report) => sum + report.count, 0) }
     draw()
   }
   function change(wait) {
@@ -30,7 +30,7 @@ export function clients(page) {
   async function disconnect(client) {
     const who = client.name || client.address
     if (!confirm(`Disconnect ${who}? Most clients reconnect immediately.`)) return
-    const done = await page.attempt(() => post('api/disconnect', { node: client.node, id: client.id }, page.signal))
+    const done = await page.attempt(() => post('api/disconnect', { node: client.node, id: client.id }))
     if (done?.silent[client.node]) say(`Node ${client.node} did not respond, so ${who} may still be connected.`)
     else if (done?.silent[`${client.node}/${client.gateway}`]) say(`No response from ${client.gateway}, so ${who} may still be connected.`)
     else if (done) say(Object.values(done.nodes).includes(true) ? `${who} is disconnected.` : `${who} had already disconnected.`)
@@ -46,7 +46,6 @@ export function clients(page) {
         h('select', { 'aria-label': 'Sort order', value: sort, onchange: (event) => { sort = event.target.value; change(0) } },
           Object.entries(SORTS).map(([value, name]) => h('option', { value }, name)))),
       found && h('p', { class: 'soft' }, summary(found, match, sort)),
-      found && unheard(found.silent),
       found && h('div', { class: 'rows clients' }, found.clients.slice(0, 200).map((client) => row(client, disconnect))))
   }
 
@@ -69,4 +68,4 @@ const row = (client, disconnect) => h('div', { class: 'row', key: `${client.node
   h('button', { type: 'button', class: 'plain', 'aria-label': `Disconnect ${client.name || client.address}`, onclick: () => disconnect(client) }, 'Disconnect'))
 
 const lateness = ({ channel, late_s: late, left_s: left }) => h('span', { class: 'bad' }, `${duration(late * 1000)} behind`,
-  h('small', {}, left === null ? `in ${channel}` : `will lose messages of ${channel} in ${duration(left * 1000)}`))
+  h('small', {}, `in ${channel}`, left !== null && (left ? `, and may lose messages in ${duration(left * 1000)} unless it catches up` : ', and is losing messages')))

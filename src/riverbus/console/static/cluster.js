@@ -1,6 +1,6 @@
 // The cluster: how it is, what flows through it, and who leads what. In `riverbus dev` nodes can be taken away here.
 
-import { ask, post } from './api.js'
+import { post } from './api.js'
 import { evicts } from './cache.js'
 import { River, shown, spark, tone } from './charts.js'
 import { h } from './dom.js'
@@ -29,7 +29,7 @@ export function cluster(page) {
   function draw() {
     if (page.signal.aborted) return
     page.draw(
-      h('section', { class: 'lede' }, h('h1', {}, headline(seen)), h('p', {}, !isBlind() && summary(seen))),
+      h('section', { class: 'lede' }, h('h1', {}, headline(seen)), h('p', {}, !isBlind() && hasStatus(seen) && summary(seen))),
       !isBlind() && wrong(),
       h('section', { class: 'flow-of-messages' },
         river.element,
@@ -42,15 +42,16 @@ export function cluster(page) {
   }
 
   page.every(1000, async () => {
-    seen.status = await ask('api/status', {}, page.signal)
+    seen.status = await page.ask('api/status')
   })
+  let hasAny = false
   page.every(2000, async () => { // it says which workers have ended lately
-    const hasAny = Object.values(seen.status.nodes).some((node) => node.gateways?.workers_ended)
-    seen.machines = hasAny ? (await ask('api/machine', {}, page.signal)).nodes : {}
+    hasAny ||= Object.values(seen.status.nodes).some((node) => node.gateways?.workers_ended)
+    seen.machines = hasAny ? (await page.ask('api/machine')).nodes : {}
   })
   if (isDev) {
     page.every(1000, async () => {
-      seen.dev = await ask('api/dev', {}, page.signal)
+      seen.dev = await page.ask('api/dev')
     })
   }
   draw()
@@ -65,11 +66,14 @@ function takesMessages(status) {
   return (here.length * 2 > nodes.size && here.some((node) => status.nodes[node.name]?.ready)) || undefined
 }
 
+/** Until this view has a status, the list of nodes is that of an earlier view. */
+const hasStatus = ({ status }) => Object.keys(status.nodes).length > 0
+
 /** One sentence that says how the cluster is. */
 function headline({ status, dev, machines }) {
   const all = [...nodes.values()]
-  if (!all.length) return 'Waiting for the nodes …'
-  if (isBlind()) return 'No response. The state of the cluster is unknown.'
+  if (all.length && isBlind()) return 'No response. The state of the cluster is unknown.'
+  if (!all.length || !hasStatus({ status })) return 'Waiting for the nodes …'
   const away = all.filter((node) => node.isSilent).map((node) => node.name)
   const isPaused = away.length === 1 && dev?.nodes[away[0]]?.state === 'paused'
   const waiting = Object.values(status.nodes).filter((node) => !node.ready)

@@ -1,9 +1,8 @@
 // Everything that the nodes gave up: messages that did not reach somebody, and connections that were ended.
 
-import { ask } from './api.js'
 import { h } from './dom.js'
 import { count, duration, many } from './figures.js'
-import { link, unheard } from './page.js'
+import { link } from './page.js'
 
 const REASONS = {
   window_passed: ['Subscribers needed messages that were no longer retained', 'They received a gap notification or were disconnected. Retain more history, unless the messages were trimmed or erased.'],
@@ -50,8 +49,8 @@ const REASONS = {
 export function drops(page) {
   let before = null
   page.every(2000, async () => {
-    const { nodes, silent } = await ask('api/status', {}, page.signal)
-    const gaps = page.rights.may_operate ? Object.values((await ask('api/gaps', {}, page.signal)).nodes).flat() : []
+    const { nodes } = await page.ask('api/status')
+    const gaps = page.rights.may_operate ? Object.values((await page.ask('api/gaps')).nodes).flat() : []
     const found = {}
     for (const [node, status] of Object.entries(nodes)) {
       for (const [where, sessions] of [[`node ${node}`, status.sessions], [`edges of node ${node}`, status.gateways?.at_edges]]) {
@@ -65,7 +64,6 @@ export function drops(page) {
     before ??= sums
     page.draw(
       h('h1', {}, reasons.length ? 'Dropped messages and connections' : 'Nothing was dropped'),
-      unheard(silent),
       h('p', { class: 'soft' }, reasons.length
         ? 'Counted since each node started. Clients that missed something were notified or disconnected.'
         : 'The responding nodes and their edges have not dropped any message or connection since they started.'),

@@ -1,9 +1,11 @@
-// Numbers and times as people read them.
+// Numbers, times and the names of processes as people read them.
 
 const whole = new Intl.NumberFormat('en', { maximumFractionDigits: 0 })
 const short = new Intl.NumberFormat('en', { notation: 'compact', maximumFractionDigits: 1 })
 const clock = new Intl.DateTimeFormat('en-GB', { hour: '2-digit', minute: '2-digit', second: '2-digit' })
 const day = new Intl.DateTimeFormat('en-GB', { day: 'numeric', month: 'short' })
+
+const NAMED = 4 // of a list of processes: a cluster may have hundreds
 
 export const count = (value) => (value < 100_000 ? whole.format(value) : short.format(value))
 
@@ -43,5 +45,15 @@ export const sentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1
 
 export const timeOf = (id) => Number(id.split('-')[0])
 
+/** A client may choose a stream's IDs, such as `1-0` or `1541815603606036480-0`, and those IDs are not times. */
+export const isTime = (ms) => ms > Date.UTC(2000) && ms < Date.now() + 86_400_000
+
+export const timeOrId = (id) => (isTime(timeOf(id)) ? time(timeOf(id)) : id)
+
 /** The id behind this one; of a mere time, the first of the next millisecond. */
 export const after = (id) => id.replace(/\d+$/, (last) => String(BigInt(last) + 1n))
+
+/** The API writes `2` for a node, and `2/worker-1` for a gateway there. */
+export const processName = (name) => name.replace(/^(\d+)\/(.*)/s, '$2 of $1').replace(/(^| of )(\d+)$/, '$1node $2')
+
+export const processNames = (names) => names.slice(0, NAMED).map(processName).join(', ') + (names.length > NAMED ? ` and ${names.length - NAMED} more` : '')

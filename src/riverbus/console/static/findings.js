@@ -1,6 +1,5 @@
 // What `riverbus doctor` finds: what is wrong, what it does, and what mends it.
 
-import { ask } from './api.js'
 import { h } from './dom.js'
 import { sentence } from './figures.js'
 
@@ -9,7 +8,7 @@ export function findings(page) {
   let found = []
   if (page.rights.may_operate) {
     page.every(5000, async () => {
-      found = (await ask('api/doctor', {}, page.signal)).findings
+      found = (await page.ask('api/doctor')).findings
     })
   }
   return () => found.length > 0 && h('ul', { class: 'findings', 'aria-label': 'Problems' }, found.map(({ severity, what, effect, cure }) =>

@@ -1,19 +1,18 @@
 // Consumer groups: what waits for them, and who holds what.
 
-import { ask, post } from './api.js'
+import { post } from './api.js'
 import { h } from './dom.js'
 import { count, duration, many } from './figures.js'
-import { link, say, unheard } from './page.js'
+import { link, say } from './page.js'
 
 export const groups = (page) => (page.given.stream ? one(page) : all(page))
 
 function all(page) {
   page.every(2000, async () => {
-    const { nodes, silent } = await ask('api/groups', {}, page.signal)
+    const { nodes } = await page.ask('api/groups')
     const found = Object.values(nodes).flat().sort((a, b) => b.pending + (b.lag ?? 0) - a.pending - (a.lag ?? 0))
     page.draw(
       h('h1', {}, 'Consumer groups'),
-      unheard(silent),
       !found.length && h('p', { class: 'soft' }, 'No consumer group was found. Create one with XGROUP CREATE.'),
       h('div', { class: 'rows groups' }, found.map((group) =>
         h('a', { class: 'row', key: `${group.database} ${group.stream} ${group.group}`, href: link('groups', { stream: group.stream, group: group.group, database: group.database }) },
@@ -38,12 +37,12 @@ function one(page) {
   async function claim({ id, consumer: holder }, consumers) {
     const consumer = prompt(`Reassign ${id} to which consumer?`, consumers.find((each) => each.name !== holder)?.name)
     if (!consumer) return
-    if (await page.attempt(() => post('api/claim', { stream, database, group, id, consumer }, page.signal))) say(`${id} was reassigned to ${consumer}.`)
+    if (await page.attempt(() => post('api/claim', { stream, database, group, id, consumer }))) say(`${id} was reassigned to ${consumer}.`)
     await page.attempt(poll)
   }
 
   async function poll() {
-    const { consumers, pending } = await ask('api/group', { stream, database, group }, page.signal)
+    const { consumers, pending } = await page.ask('api/group', { stream, database, group })
     page.draw(
       h('p', { class: 'path' }, h('a', { href: link('groups') }, 'Consumer groups')),
       h('h1', { class: 'name' }, group),

@@ -1,6 +1,5 @@
 // How full the busiest event loop is, and each budget. It first shows the fullest, and all that are nearly full.
 
-import { ask } from './api.js'
 import { h } from './dom.js'
 import { sentence } from './figures.js'
 
@@ -11,11 +10,7 @@ export function headroom(page, draw) {
   let gauges = []
   let showsAll = false
   page.every(3000, async () => {
-    try {
-      gauges = (await ask('api/headroom', {}, page.signal)).gauges
-    } catch (error) {
-      if (error.status !== 404) throw error // `riverbus console` may ask a node of an earlier release
-    }
+    gauges = (await page.ask('api/headroom')).gauges
   })
   const toggle = () => {
     showsAll = !showsAll

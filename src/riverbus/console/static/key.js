@@ -1,13 +1,11 @@
 // One key: what it is, and a page of what it holds. With `limit=1` in its address, one element is shown at length.
 
-import { ask } from './api.js'
 import { h } from './dom.js'
-import { bytes, count, duration, many, sentence, time, timeOf } from './figures.js'
+import { bytes, count, duration, isTime, many, time, timeOf } from './figures.js'
 import { link } from './page.js'
 import { TYPES, answerOf, fact, inline, large, length, name, small } from './stored.js'
 
 const PAGE = 100
-const TIMES = [Date.UTC(2000), Date.UTC(2200)] // other ids were chosen by a client, and are no times
 const exact = (number) => number.toLocaleString('en')
 
 export function key(page) {
@@ -18,7 +16,7 @@ export function key(page) {
   let found = null
 
   async function read() {
-    found = await answerOf(page, () => ask('api/key', { ...place, ...(cursor && { cursor }), limit: isAlone ? 1 : PAGE }, page.signal))
+    found = await answerOf(page, 'api/key', { ...place, ...(cursor && { cursor }), limit: isAlone ? 1 : PAGE })
     draw()
   }
 
@@ -50,7 +48,7 @@ export function key(page) {
         h('p', {}, h('a', { href: link('keys', { database }) }, 'Keys'), ` / database ${database}`),
         h('button', { type: 'button', class: 'plain', onclick: read }, 'Refresh')),
       h('h1', { class: 'name of-key' }, name(wanted)),
-      found?.refusal && h('p', { class: 'bad' }, sentence(found.refusal), ' ', cursor && h('a', { href: to() }, 'First page')),
+      found?.hasFailed && cursor && h('p', {}, h('a', { href: to() }, 'First page')),
       found?.type === 'none' && h('p', {}, 'There is no such key. It may have expired, or been deleted or evicted.'),
       found?.type in TYPES && [facts(found, database), contents()])
   }
@@ -93,7 +91,7 @@ const element = ({ field, score, value }, type, rank, shown) => h('div', { class
 function entry({ id, fields, field_count: all }, shown, more) {
   const ms = timeOf(id)
   return h('div', { class: 'row', key: id },
-    h('div', { class: 'label' }, id, ms > TIMES[0] && ms < TIMES[1] && h('small', {}, time(ms))),
+    h('div', { class: 'label' }, id, isTime(ms) && h('small', {}, time(ms))),
     h('div', {},
       h('dl', { class: 'fields' }, fields.map(({ field, value }) => [h('dt', {}, label(field)), h('dd', {}, shown(value, id))])),
       fields.length < all && h('small', {}, `Truncated to ${count(fields.length)} of ${count(all)} fields. `, more && h('a', { href: more }, 'Show more'))))

@@ -2,7 +2,7 @@
 
 import { cache } from './cache.js'
 import { h } from './dom.js'
-import { bytes, count, duration, many, sentence } from './figures.js'
+import { bytes, count, duration, many } from './figures.js'
 import { link } from './page.js'
 import { SCAN_PAGE, TYPES, length, name, scan } from './stored.js'
 
@@ -13,7 +13,7 @@ export function keys(page) {
   const given = (more) => Object.fromEntries(Object.entries({ ...asked, ...more }).filter(([, value]) => value))
   const cacheFacts = cache(page, draw)
   let found = null
-  let databases = {}
+  let databases = null
   let searches = 0 // only the last one goes on
   let typing
 
@@ -40,7 +40,7 @@ export function keys(page) {
     found.next && !found.isSearching && h('a', { href: link('keys', given({ cursor: found.next })) }, found.rows.length < SCAN_PAGE ? 'Continue search' : 'Next page'))
 
   function draw() {
-    const numbers = [...new Set(['0', ...Object.keys(databases), asked.database])].sort((a, b) => a - b)
+    const numbers = [...new Set(['0', ...Object.keys(databases ?? {}), asked.database])].sort((a, b) => a - b)
     page.draw(
       h('div', { class: 'pager' }, h('h1', {}, 'Keys'), h('button', { type: 'button', class: 'plain', onclick: search }, 'Refresh')),
       cacheFacts(),
@@ -50,9 +50,8 @@ export function keys(page) {
         h('select', { 'aria-label': 'Type', value: asked.type, onchange: change('type') },
           Object.entries({ '': 'any type', ...TYPES }).map(([value, text]) => h('option', { value }, text))),
         h('select', { 'aria-label': 'Database', value: asked.database, onchange: change('database') },
-          numbers.map((value) => h('option', { value }, `database ${value} (${count(databases[value] ?? 0)})`)))),
-      found?.refusal && h('p', { class: 'bad' }, sentence(found.refusal)),
-      found && pager(!found.refusal && summary(found, asked)),
+          numbers.map((value) => h('option', { value }, `database ${value}`, databases && ` (${count(databases[value] ?? 0)})`)))),
+      found && pager(!found.hasFailed && summary(found, asked)),
       found && h('div', { class: 'rows keys' }, found.rows.map((key) => row(key, asked.database))),
       found?.rows.length > 20 && pager(''))
   }

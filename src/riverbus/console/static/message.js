@@ -1,9 +1,8 @@
 // One message: what it says, and what became of it.
 
-import { ask } from './api.js'
 import { copyButton } from './copy.js'
 import { h } from './dom.js'
-import { after, bytes, time, timeOf } from './figures.js'
+import { after, bytes, timeOrId } from './figures.js'
 import { timeline } from './timeline.js'
 import { link } from './page.js'
 
@@ -16,7 +15,7 @@ export function message(page) {
     const { message: found } = view
     page.draw(
       h('p', { class: 'path' }, h('a', { href: link('channels') }, 'Channels'), ' / ', h('a', { href: link('channel', { channel, before: after(id) }) }, channel)),
-      h('h1', {}, time(timeOf(id))),
+      h('h1', {}, timeOrId(id)),
       h('p', { class: 'soft' }, h('code', {}, id), found && `, ${bytes(found.bytes)}, by ${{ publish: 'PUBLISH', spublish: 'SPUBLISH', xadd: 'XADD' }[found.kind]}`),
       found === null && h('p', {}, 'This message is no longer retained, or never existed in this channel.'),
       found && h('section', {},
@@ -31,13 +30,13 @@ export function message(page) {
 
   page.every(2000, async () => { // until the node has answered: it can't during an election
     if (view.message !== undefined) return
-    const { messages } = await ask('api/history', { channel, before: after(id), limit: 1 }, page.signal)
+    const { messages } = await page.ask('api/history', { channel, before: after(id), limit: 1 })
     view.message = messages[0]?.id === id ? messages[0] : null
     draw()
   })
   page.every(2000, async () => { // a node may be late, and a subscriber may be slow
     if (view.timeline?.is_settled) return
-    view.timeline = await ask('api/explain', { channel, id }, page.signal)
+    view.timeline = await page.ask('api/explain', { channel, id })
     draw()
   }, 3)
   draw()

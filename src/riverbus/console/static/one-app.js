@@ -3,10 +3,10 @@
 //
 // A part is a function that gets the page and a `Shown`, starts its polls, and returns a function that draws it.
 
-import { Refused, ask } from './api.js'
+import { Refused } from './api.js'
 import { channelsPart, connectionsPart } from './app-clients.js'
 import { Log, logPart } from './app-log.js'
-import { SOURCES, appLink, appPath, empty, problems, titleOf } from './app-parts.js'
+import { SOURCES, appLink, appPath, empty, titleOf } from './app-parts.js'
 import { settingsPart } from './app-settings.js'
 import { setupPart } from './app-setup.js'
 import { streamsPart } from './app-streams.js'
@@ -55,7 +55,6 @@ export function oneApp(page) {
   const shown = Object.assign(last, { draw })
   shown.log.isLive = false
   const part = PARTS.get(here)[1](page, shown)
-  let reasons = []
 
   function draw() {
     const { app } = shown
@@ -65,15 +64,15 @@ export function oneApp(page) {
           app.enabled ? `${app.uncounted?.length ? 'at least ' : ''}${many(app.connections ?? 0, 'connection')}` : h('b', { class: 'bad' }, 'disabled'))),
       h('nav', { class: 'parts', 'aria-label': 'App sections' }, [...PARTS].map(([name, [title]]) =>
         h('a', { href: appLink(id, { part: name }), 'aria-current': name === here ? 'page' : null }, title))),
-      here !== '' && problems(reasons), // the log has its own
       part())
   }
 
   async function poll() {
     const { changes } = shown
     try {
-      const app = await ask(appPath(id), {}, page.signal)
+      const app = await page.ask(appPath(id))
       if (changes === shown.changes) shown.app = app
+      draw()
     } catch (error) {
       if (!(error instanceof Refused) || error.status !== 404) throw error
       missing()
@@ -83,8 +82,5 @@ export function oneApp(page) {
 
   draw()
   shown.log.follow(page, id, {}, draw)
-  return page.every(2000, async () => {
-    reasons = await page.reasons(poll)
-    draw()
-  }, 10)
+  return page.every(2000, poll, 10)
 }

@@ -1,19 +1,18 @@
-// What all views share: their addresses, how they ask again and again, and the notice at the foot of the page.
+// What all views share: their addresses, how they read and poll, and the notices above and below them.
 
-import { Refused, ask, isAnswering } from './api.js'
+import { Refused, ask } from './api.js'
 import { Fragment, h, render } from './dom.js'
+import { sentence } from './figures.js'
+import { Freshness } from './freshness.js'
 
 const $ = (id) => document.getElementById(id)
 
 export const link = (view, given = {}) => `#/${view}?${new URLSearchParams(given)}`.replace(/\?$/, '')
 
-/** A note for a view that adds up the nodes' answers, if some are missing. */
-export const unheard = (silent) => Object.keys(silent).length > 0
-  && h('p', { class: 'bad' }, `This may be incomplete: no response from node ${Object.keys(silent).join(' and ')}.`)
-
-/** One view, from when it is opened until another one is. */
+/** One view, from when it is opened until another one is. It replaces the previous view at once, before it has any data. */
 export class Page {
   #ended = new AbortController()
+  #freshness = new Freshness()
   #again
 
   /** `given`: what its address says. `again` starts the console anew, for somebody whose rights have changed. */
@@ -22,6 +21,12 @@ export class Page {
     this.given = given
     this.rights = rights
     this.#again = again
+    this.draw()
+    const timer = setInterval(() => this.#showFreshness(), 500)
+    this.signal.addEventListener('abort', () => clearInterval(timer))
+    const crash = () => { this.#freshness.hasCrashed = true }
+    addEventListener('error', (event) => event.error && crash(), { signal: this.signal })
+    addEventListener('unhandledrejection', crash, { signal: this.signal })
   }
 
   get signal() {
@@ -29,12 +34,29 @@ export class Page {
   }
 
   end() {
+    if (!this.signal.aborted) render(null, $('freshness'))
     this.#ended.abort()
   }
 
   /** The key keeps one view from inheriting the elements of another, with what was typed into them. */
   draw(...children) {
-    if (!this.signal.aborted) render(h(Fragment, { key: this }, children), $('view'))
+    if (this.signal.aborted) return
+    render([h('div', { id: 'freshness', role: 'status' }), h(Fragment, { key: this }, children)], $('view'))
+    this.#showFreshness()
+  }
+
+  #showFreshness() {
+    if (!this.signal.aborted) render(this.#freshness.notices(), $('freshness'))
+  }
+
+  /**
+   * Reads data for this view. The page reports a read that is slow, has failed or lacks some nodes, until the next read of
+   * the same `source` succeeds. A view that shows two reads of one path gives each read its own source.
+   */
+  ask(path, given = {}, source = path) {
+    const answer = this.#freshness.track(source, ask(path, given, this.signal))
+    this.#showFreshness()
+    return answer.finally(() => this.#showFreshness())
   }
 
   /** Change the address of this view, without a new one. */
@@ -45,34 +67,33 @@ export class Page {
 
   /**
    * Call `act` now, and again after so long. What is costly for the node is done less often: it then rests `rests` times
-   * as long as the answer took. A page that nobody sees rests, too.
+   * as long as the answer took, or until a node responds again after an outage. A page that nobody sees rests, too.
    */
   async every(ms, act, rests = 1) {
     while (!this.signal.aborted) {
       const began = performance.now()
+      const { recoveries } = this.#freshness
       if (!document.hidden) await this.attempt(act)
-      const took = performance.now() - began
-      await pause(Math.max(ms, Math.min(rests * took, 300_000)), this.signal)
+      const restsUntil = performance.now() + Math.min(rests * (performance.now() - began), 300_000)
+      do await pause(ms, this.signal)
+      while (!this.signal.aborted && performance.now() < restsUntil && recoveries === this.#freshness.recoveries)
     }
   }
 
   /** What `act` returns. If the node refuses it, its reason is shown, and nothing is returned. */
   async attempt(act) {
     try {
-      const result = await act()
-      lose(!isAnswering)
-      return result
+      return await act()
     } catch (error) {
+      if (error.isChange) say(sentence(error.message)) // also if the user has left the view
       if (this.signal.aborted) return undefined
       if (!(error instanceof Refused)) throw error
-      if (error.status === 0) lose(true)
-      else if (error.status === 401 || error.status === 403) await this.#checkRights(error)
-      else say(error.message)
+      if (error.status === 401 || error.status === 403) await this.#checkRights()
       return undefined
     }
   }
 
-  /** As `attempt`, but returns the reasons of a refusal, for a view that shows them in their place. None means success. */
+  /** As `attempt`, but returns the reasons why a change was refused, for a view that shows them in their place. None means success. */
   async reasons(act) {
     let reasons = []
     await this.attempt(async () => {
@@ -80,16 +101,15 @@ export class Page {
         await act()
       } catch (error) {
         if (error instanceof Refused) reasons = error.reasons
-        if (!(error instanceof Refused) || [0, 401, 403].includes(error.status)) throw error
+        if (!(error instanceof Refused) || [401, 403].includes(error.status) || this.signal.aborted) throw error
       }
     })
     return reasons
   }
 
-  async #checkRights(error) {
+  async #checkRights() {
     const rights = await ask('api/rights').catch(() => this.rights)
-    if (JSON.stringify(rights) === JSON.stringify(this.rights)) say(error.message)
-    else this.#again()
+    if (JSON.stringify(rights) !== JSON.stringify(this.rights)) this.#again()
   }
 }
 
@@ -104,19 +124,11 @@ const pause = (ms, signal) => new Promise((resolve) => {
   signal.addEventListener('abort', end)
 })
 
-let isLost = false
-
-/** The node has not answered, or answers again. */
-export function lose(isLostNow) {
-  if (isLost === isLostNow) return
-  isLost = isLostNow
-  say(isLost ? 'The node is not responding. Retrying …' : '', isLost)
-}
-
 let saying
 
-export function say(text, stays = false) {
+/** Reports the outcome of an action for a few seconds. */
+export function say(text) {
   clearTimeout(saying)
   render(text && h('p', {}, text), $('news'))
-  if (text && !stays) saying = setTimeout(() => say(''), 6000)
+  if (text) saying = setTimeout(() => say(''), 6000)
 }

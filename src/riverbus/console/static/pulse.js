@@ -1,7 +1,5 @@
 // What each node did in the last minutes. The nodes remember it, so that the charts begin with the past.
 
-import { ask } from './api.js'
-
 const KEPT_S = 300
 
 /** By the node's name: `seconds` as in docs/reference/admin-api.md, with `at` on this page's clock. `isSilent`: it doesn't answer now. */
@@ -14,10 +12,10 @@ export const isBlind = () => [...nodes.values()].every((node) => node.isSilent)
 
 let lookedAt = -KEPT_S
 
-export async function poll(signal) {
+export async function poll(page) {
   const began = now()
-  const answer = await ask('api/pulse', { seconds: Math.ceil(began - lookedAt) + 2 }, signal).catch((error) => {
-    if (!signal.aborted) for (const node of nodes.values()) node.isSilent = true
+  const answer = await page.ask('api/pulse', { seconds: Math.ceil(began - lookedAt) + 2 }).catch((error) => {
+    if (!page.signal.aborted) for (const node of nodes.values()) node.isSilent = true
     throw error
   })
   lookedAt = began

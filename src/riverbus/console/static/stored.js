@@ -1,6 +1,5 @@
 // What the views of keys share: how names and values of any bytes are shown, and how an answer is read once.
 
-import { Refused, ask } from './api.js'
 import { h } from './dom.js'
 import { bytes, many } from './figures.js'
 import { payload } from './message.js'
@@ -55,22 +54,15 @@ export function large({ text, hex: digits }, start = 0) {
     '\n']))
 }
 
-/** The answer of `act`, or `{ refusal }`, which stays on the page: these views ask only when their user does. */
-export async function answerOf(page, act) {
-  let refusal = 'the node did not respond'
-  const answer = await page.attempt(() => act().catch((error) => {
-    if (!(error instanceof Refused) || [0, 401, 403].includes(error.status)) throw error
-    refusal = error.message
-  }))
-  return answer ?? { refusal }
-}
+/** The node's answer, or `{ hasFailed }`. These views read only when their user asks them to. */
+export const answerOf = async (page, path, given) => await page.attempt(() => page.ask(path, given)) ?? { hasFailed: true }
 
 /** Fills one page of a scan. It yields each answer, with the `rows` that all answers so far had in this field. */
 export async function* scan(page, path, given, field) {
   let rows = []
   let { cursor = '' } = given
   for (let left = REQUESTS_MAX; left > 0; left--) {
-    const answer = await answerOf(page, () => ask(path, { ...given, ...(cursor && { cursor }), limit: SCAN_PAGE - rows.length }, page.signal))
+    const answer = await answerOf(page, path, { ...given, ...(cursor && { cursor }), limit: SCAN_PAGE - rows.length })
     rows = [...rows, ...answer[field] ?? []].sort((a, b) => (a.name < b.name ? -1 : 1))
     cursor = answer.next
     const isSearching = Boolean(cursor) && rows.length < SCAN_PAGE && left > 1

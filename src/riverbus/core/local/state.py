@@ -229,6 +229,8 @@ def _subscribed(
 
 
 _PARTITION_COST = 4  # an empty one costs as much as examining this many channels
+# A channel counts as idle once it has received nothing for this many of its mean intervals, and for at least this long.
+_IDLE_INTERVALS, _IDLE_MS_MIN = 10, 2000
 
 
 def _subscriber_lag(
@@ -237,6 +239,7 @@ def _subscriber_lag(
     """Returns how many seconds a subscriber is behind, and in how many it loses messages. None if it keeps up.
 
     It assumes that messages keep coming at their past rate. At a limit of the rule, each drops the oldest one.
+    A channel that has become idle, as after a burst, loses messages only to the age limit.
     """
     if (view := machine.view(query.channel)) is None:
         return None
@@ -259,8 +262,10 @@ def _subscriber_lag(
     covered_s = max(1, now_ms - oldest.ms) / 1000
     ahead_s = (unread.ms - oldest.ms) / 1000  # for so long, older messages are dropped first
     left_s = (unread.ms + rule.age_ms - now_ms) / 1000
+    interval_ms = (channel.last_ms - oldest.ms) / max(1, channel.length - 1)
+    is_idle = now_ms - channel.last_ms > max(_IDLE_MS_MIN, _IDLE_INTERVALS * interval_ms)
     for size, limit in ((channel.length, rule.count), (channel.retained_bytes, rule.bytes)):
-        if size:
+        if size and not is_idle:
             until_full_s = max(0, limit - size) / size * covered_s
             left_s = min(left_s, ahead_s + until_full_s)
     return late_s, max(0.0, round(left_s, 1))

@@ -164,7 +164,7 @@ def query(
     path: str,
     report_name: str,
     needs_operator: bool = True,
-    join: Callable[[list[Any], Mapping[str, str]], object] | None = None,
+    join: Callable[[list[Any], Mapping[str, str]], dict[str, object]] | None = None,
     is_alone: bool = False,
     logged: Sequence[str] = (),
     takes: Sequence[str] = (),
@@ -181,12 +181,13 @@ def query(
             found: Any = await node.about(report_name, asked, is_alone)
             if join is None:
                 return found
-            return join([msgspec.json.decode(each) for each in found["nodes"].values()], asked)
+            answer = join([msgspec.json.decode(each) for each in found["nodes"].values()], asked)
+            return answer if is_alone else answer | {"silent": found["silent"]}
 
     return Operation(method, path, carry_out, needs_operator, logged, takes)
 
 
-def _first(answers: list[Any], _: Mapping[str, str]) -> object:
+def _first(answers: list[dict[str, object]], _: Mapping[str, str]) -> dict[str, object]:
     return answers[0]
 
 
