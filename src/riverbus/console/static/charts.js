@@ -125,7 +125,7 @@ export class River {
       h('b', {}, at > 0.99 ? 'now' : `${duration(Math.round((1 - at) * shown()) * 1000)} ago`),
       [...nodes.values()].map((node) => {
         const value = figure(node, this.figure, when)
-        return h('span', { class: tone(node.name) }, h('i', { class: 'swatch' }), `node ${node.name} `, value === null ? 'down' : `${rate(value)}/s`)
+        return h('span', { class: tone(node.name) }, h('i', { class: 'swatch' }), `node ${node.name} `, value === null ? 'no data' : `${rate(value)}/s`)
       }),
     ], reading)
   }

@@ -67,14 +67,17 @@ export class Page {
 
   /**
    * Call `act` now, and again after so long. What is costly for the node is done less often: it then rests `rests` times
-   * as long as the answer took, or until a node responds again after an outage. A page that nobody sees rests, too.
+   * as long as the faster of the last two answers took, or until an outage ends. A page that nobody sees rests, too.
    */
   async every(ms, act, rests = 1) {
+    let tookBefore = 0
     while (!this.signal.aborted) {
       const began = performance.now()
       const { recoveries } = this.#freshness
       if (!document.hidden) await this.attempt(act)
-      const restsUntil = performance.now() + Math.min(rests * (performance.now() - began), 300_000)
+      const took = performance.now() - began
+      const restsUntil = began + took + Math.min(rests * took, rests * tookBefore, 300_000)
+      tookBefore = took
       do await pause(ms, this.signal)
       while (!this.signal.aborted && performance.now() < restsUntil && recoveries === this.#freshness.recoveries)
     }

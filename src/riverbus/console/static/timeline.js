@@ -31,7 +31,7 @@ export function timeline(answer) {
   ]
 }
 
-function picture({ steps, deliveries, leader, missed }) {
+function picture({ steps, deliveries, leader, missed, silent }) {
   const lanes = [...new Set([...steps.map((step) => step.node), ...Object.keys(deliveries)])].sort((a, b) => Number(a) - Number(b))
   const y = (node) => 30 + lanes.indexOf(node) * LANE
   const columns = columnsOf(steps)
@@ -65,7 +65,7 @@ function picture({ steps, deliveries, leader, missed }) {
       steps.map((step) => h('g', { class: tone(step.node) },
         h('circle', { class: step.what, cx: x(step), cy: y(step.node), r: step.what === 'applied' || step.what === 'received' ? 7 : 5 }),
         h('text', { class: 'what', x: x(step), y: y(step.node) - 13 }, NAMES[step.what]))),
-      lanes.map((node) => ends(deliveries[node] ?? {}, missed.filter((each) => each.node === node && each.what === 'refused').length, y(node))),
+      lanes.map((node) => !silent[node] && ends(deliveries[node] ?? {}, missed.filter((each) => each.node === node && each.what === 'refused').length, y(node))),
       [...times].map(([ms, left]) => h('text', { class: 'time', x: left, y: height + 6 }, duration(ms)))))
 }
 
