@@ -205,6 +205,7 @@ class PgBouncer(Postgres):
     """
 
     crash_signal = signal.SIGKILL
+    pool_mode = "transaction"
 
     def __init__(self, directory, is_durable):
         super().__init__(directory, is_durable)
@@ -224,7 +225,7 @@ class PgBouncer(Postgres):
         (self.directory / "pgbouncer.ini").write_text(
             f"[databases]\n* = host=127.0.0.1 port={self._behind.port}\n"
             f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {self.port}\nunix_socket_dir =\n"
-            f"pool_mode = transaction\nserver_round_robin = 1\nauth_type = trust\nauth_file = {users}\n"
+            f"pool_mode = {self.pool_mode}\nserver_round_robin = 1\nauth_type = trust\nauth_file = {users}\n"
         )
         super().start()
 
@@ -238,6 +239,12 @@ class PgBouncer(Postgres):
 
     def _command(self):
         return [program("pgbouncer"), self.directory / "pgbouncer.ini"]
+
+
+class StatementPool(PgBouncer):
+    """Pools by statement, so it refuses a transaction that spans several requests."""
+
+    pool_mode = "statement"
 
 
 class MariaDb(Server):
@@ -351,7 +358,14 @@ class Sqlite(Server):
         return f"sqlite:///{path}"
 
 
-SERVERS = {"postgresql": Postgres, "pgbouncer": PgBouncer, "mariadb": MariaDb, "mysql": MySql, "sqlite": Sqlite}
+SERVERS = {
+    "postgresql": Postgres,
+    "pgbouncer": PgBouncer,
+    "statement-pool": StatementPool,
+    "mariadb": MariaDb,
+    "mysql": MySql,
+    "sqlite": Sqlite,
+}
 
 
 @contextmanager

@@ -73,6 +73,34 @@ async def test_an_idle_relay_leaves_a_primary_that_has_become_read_only(server, 
         await until(lambda: "" in reports, "the problem is withdrawn")
 
 
+@on("mariadb", "mysql")
+def test_each_probe_commits_a_write_and_keeps_the_claimed_batch(server, url, sql, bus):
+    def log_size():
+        return sum(size for _, size, *_ in admin.query("SHOW BINARY LOGS"))
+
+    with closing(Connection(server.admin_url)) as admin, closing(Database(url)) as database:
+        send(sql, 1)
+        drain(database, bus)
+        batch = database.claimed_batch()
+        for _ in range(3):
+            before = log_size()
+            database.probe()
+            assert log_size() > before
+            assert database.claimed_batch() == batch
+
+
+@on("statement-pool")
+async def test_the_relay_and_all_commands_work_with_statement_pooling(url, sql, bus):
+    for id_ in (2, 1):
+        sql.execute(f"INSERT INTO riverbus_outbox_refused VALUES ({id_}, 'orders', 'paid', '{id_}', NULL, 1, 'large')")
+    assert "refused: 2" in outbox("status", url, code=1)
+    assert [outbox("retry", url)[-3:] for _ in range(2)] == [" 2\n", " 0\n"]
+    outbox("reset", url)
+    assert "waiting: 3" in outbox("status", url, "--max-age=1h")
+    with Relay(url, bus):
+        await until(lambda: published(bus) == [1, 2], "the rows are published in their order")
+
+
 @on("pgbouncer")
 async def test_a_relay_that_reaches_a_pooler_before_the_promotion_works_afterward(server, url, bus, reports):
     with server.replica() as replica, Relay(with_port(url, replica.port), bus):

@@ -21,6 +21,8 @@ from riverbus.outbox.schema import SYNTAX
 
 _IS_CLAIMED = "EXISTS (SELECT 1 FROM riverbus_outbox_state WHERE token = %s)"
 _EVENT = "channel, event, data, socket_id"
+# MySQL neither logs nor replicates an UPDATE that changes nothing, so a probe adds or removes a space before the JSON.
+_RESPACED_PLAN = "IF(left(plan, 1) = ' ', ltrim(plan), concat(' ', plan))"
 # PostgreSQL gets these settings with every statement, because a pooler would pass a session's settings on to others.
 _POSTGRES_SETTINGS = (
     "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; "  # under SERIALIZABLE, polling makes the senders' commits fail
@@ -100,7 +102,8 @@ class Database:
 
     def probe(self) -> None:
         """Raises DatabaseError unless this connection can commit a write to the outbox on a primary."""
-        self._execute("UPDATE riverbus_outbox_state SET batch = batch")
+        change = f"plan = {_RESPACED_PLAN}" if self._is_mysql else "batch = batch"
+        self._execute(f"UPDATE riverbus_outbox_state SET {change}")
         self._execute("DELETE FROM riverbus_outbox WHERE 1 = 0")
         if self._is_mysql and self._query("SELECT @@read_only")[0][0] not in (0, "OFF"):  # an administrator can write
             raise DatabaseError("the server must be the primary, got one with read_only")
@@ -189,8 +192,12 @@ class Database:
 
     def _retry(self, id_: int, created_ms: int) -> bool:
         row = "FROM riverbus_outbox_refused WHERE id = %s AND created_ms = %s"
+        insert = f"INSERT INTO riverbus_outbox ({_EVENT}, is_retry) SELECT {_EVENT}, true"
+        if self._is_postgres:  # a pooler may refuse a transaction that spans several requests
+            move = f"WITH moved AS (DELETE {row} RETURNING {_EVENT}) {insert} FROM moved"
+            return self._execute(move, id_, created_ms) == 1
         self._execute("BEGIN")
-        self._execute(f"INSERT INTO riverbus_outbox ({_EVENT}, is_retry) SELECT {_EVENT}, true {row}", id_, created_ms)
+        self._execute(f"{insert} {row}", id_, created_ms)
         is_ours = self._execute(f"DELETE {row}", id_, created_ms) == 1  # another operator may be retrying it too
         self._execute("COMMIT" if is_ours else "ROLLBACK")
         return is_ours
