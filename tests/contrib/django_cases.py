@@ -12,7 +12,7 @@ import pytest
 from django.contrib.auth.models import Group, User
 from django.core import checks
 from django.core.management import call_command
-from django.db import DatabaseError, OperationalError, connection, models, transaction
+from django.db import DatabaseError, connection, models, transaction
 from django.http import Http404, JsonResponse
 from django.shortcuts import get_object_or_404
 from django.test import TestCase, TransactionTestCase
@@ -159,7 +159,7 @@ class WithCommits(TransactionTestCase):
         Order.objects.create(user=User.objects.create_user("ann"))
         refusal = {
             "postgresql": lambda: pytest.raises(SnapshotError, match="shop_order"),
-            "mysql": lambda: pytest.raises(OperationalError, match="Table definition has changed"),
+            "mysql": lambda: pytest.raises(SnapshotError, match="altered or renamed"),
             "sqlite": nullcontext,
         }
         for read in (count, count_or_404, count_in_a_savepoint):

@@ -1,12 +1,15 @@
 """Snapshots on PostgreSQL, which isolates a transaction neither from migrations nor from what hooks do first."""
 
+from contextlib import closing
+
 import pytest
 from sqlalchemy import create_engine, event, make_url, text
 from sqlalchemy.exc import OperationalError
 from sqlalchemy.orm import Session
 
 from riverbus.contrib import sqlalchemy as outbox
-from riverbus.outbox import SnapshotError
+from riverbus.outbox import DatabaseError, SnapshotError
+from riverbus.outbox.drivers import Connection
 from tests.kit.databases import database_server, execute
 
 pytestmark = pytest.mark.full
@@ -107,6 +110,32 @@ def test_other_changes_are_not_reported(url, session, case):
     with outbox.snapshot(session, "a"):
         execute(url, HARMLESS[case])
         assert session.scalars(text("SELECT id FROM ids JOIN orders USING (id) WHERE total = 5")).all() == [1]
+
+
+def cancel_a_detachment(url):
+    """Leaves the only partition that has a row pending, in a new table `months`."""
+    execute(
+        url,
+        "CREATE TABLE months (id integer) PARTITION BY LIST (id); "
+        "CREATE TABLE january PARTITION OF months FOR VALUES IN (1); INSERT INTO months VALUES (1)",
+    )
+    is_pending = "SELECT inhdetachpending FROM pg_inherits WHERE inhrelid = 'january'::regclass"
+    with closing(Connection(url)) as reader:
+        reader.execute("BEGIN; TABLE months")
+        with pytest.raises(DatabaseError, match="lock timeout"):
+            execute(url, "SET lock_timeout = 50", "ALTER TABLE months DETACH PARTITION january CONCURRENTLY")
+        assert reader.query(is_pending) == [(True,)]
+
+
+@pytest.mark.parametrize("statement", ["SELECT 1", "SAVEPOINT s; ROLLBACK TO s"], ids=["locked", "savepoint"])
+def test_a_partition_whose_detachment_is_pending_is_reported_only_to_older_snapshots(url, session, statement):
+    with pytest.raises(SnapshotError, match="Load the state again"), outbox.snapshot(session, "a"):  # noqa: PT012
+        cancel_a_detachment(url)
+        session.execute(text("TABLE months"))
+    for table, rows in (("months", []), ("january", [1])):
+        with outbox.snapshot(session, "a"):
+            session.execute(text(statement))
+            assert session.scalars(text(f"TABLE {table}")).all() == rows
 
 
 def test_temporary_tables_and_catalogs_are_not_reported(url, session):

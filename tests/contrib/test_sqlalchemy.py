@@ -12,7 +12,7 @@ from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
 from alembic.operations import Operations
 from sqlalchemy import Insert, String, create_engine, event, inspect, make_url, select, text, update
-from sqlalchemy.exc import InvalidRequestError, OperationalError
+from sqlalchemy.exc import InvalidRequestError
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
 
@@ -213,7 +213,7 @@ def rewrite_stock(engine):
 def refusal_of_a_rewrite(engine):
     if engine.name == "sqlite":
         return nullcontext()  # its snapshot includes the schema
-    return pytest.raises((SnapshotError, OperationalError), match=r"change to 'stock'|Table definition has changed")
+    return pytest.raises(SnapshotError, match=r"change to 'stock'|altered or renamed")
 
 
 def read_stock(db):

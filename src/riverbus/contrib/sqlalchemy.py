@@ -72,8 +72,8 @@ def snapshot(db: Database, channel: str) -> Iterator[Position]:
     they keep the snapshot's values.
 
     Raises `SnapshotError` if a transaction is already open, if the connection uses AUTOCOMMIT, if the database is a
-    replica, or if the session queries a different database. On PostgreSQL, also raises `SnapshotError` if a migration
-    has rewritten or replaced a table that the block reads.
+    replica, or if the session queries a different database. Also raises `SnapshotError` if a migration may have
+    rewritten or replaced a table that the block reads.
     """
     db = _sync(db)
     bind = db.get_bind(clause=_INSERT) if isinstance(db, Session) else db
@@ -81,13 +81,15 @@ def snapshot(db: Database, channel: str) -> Iterator[Position]:
     if has_begun and not bind.get_execution_options().get("riverbus_test"):
         raise SnapshotError(_HAS_BEGUN)
     with ExitStack() as stack:
+        migrations = None
         if not has_begun:
             stack.enter_context(_session_transaction(db, bind) if isinstance(db, Session) else _isolated(db).begin())
-            _begin(_connection_of(db))
+            migrations = _begin(_connection_of(db))
         connection = _connection_of(db)
         savepoints = stack.enter_context(_watching_savepoints(connection))
         dialect = dialect_of(connection.dialect.name)
-        yield stack.enter_context(steady_position(partial(_query, connection), channel, dialect, savepoints))
+        query = partial(_query, connection)
+        yield stack.enter_context(steady_position(query, channel, dialect, savepoints, migrations))
 
 
 @asynccontextmanager
@@ -193,11 +195,12 @@ def _isolated(connection: Connection) -> Connection:
     return connection
 
 
-def _begin(connection: Connection) -> None:
+def _begin(connection: Connection) -> int | None:
     if _is_autocommit(connection):
         raise SnapshotError("snapshot must have a transaction, got AUTOCOMMIT: use another isolation_level for it")
-    if not _has_sqlite_begun(connection):
-        begin_snapshot(partial(_query, connection), dialect_of(connection.dialect.name))
+    if _has_sqlite_begun(connection):
+        return None
+    return begin_snapshot(partial(_query, connection), dialect_of(connection.dialect.name))
 
 
 @contextmanager

@@ -41,5 +41,6 @@ assert.equal((await get("/stock")).state, 0);
 
 const afterRewrite = { postgresql: /stock changed/, mysql: /1412/, sqlite: /^7$/ }[dialect];
 for (const method of ["value", "sole"]) assert.match(await (await fetch(`/test/rewritten/${method}`)).text(), afterRewrite);
+if (dialect === "mysql") assert.match(await (await fetch("/test/swapped")).text(), /changed during the snapshot/);
 assert.equal((await get("/stock")).state, 7);
 process.exit(0);

@@ -51,3 +51,13 @@ Route::get('/test/rewritten/{method}', function ($method) {
     };
     return rescue(fn () => Outbox::snapshot('private-stock', $read)['state'], fn ($error) => $error->getMessage(), false);
 });
+Route::get('/test/swapped', function () {
+    $other = DB::connection('other');
+    $other->statement('CREATE TABLE shadow LIKE stock');
+    $read = function () use ($other) {
+        $other->statement('INSERT INTO shadow SELECT * FROM stock');
+        $other->statement('RENAME TABLE stock TO old, shadow TO stock');
+        return DB::table('stock')->count();
+    };
+    return rescue(fn () => Outbox::snapshot('private-stock', $read)['state'], fn ($error) => $error->getMessage(), false);
+});

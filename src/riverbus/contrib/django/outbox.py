@@ -53,14 +53,14 @@ def snapshot(channel: str, *, using: str = "default") -> Iterator[Position]:
     All queries in the `with` block see the database as it was at that position, so evaluate querysets inside the block.
 
     Raises `SnapshotError` if a transaction is already open (except for a `TestCase` transaction), or if the database is
-    a replica. Also raises `SnapshotError` if the block queries a different database or makes no query. On PostgreSQL,
-    also raises `SnapshotError` if a migration has rewritten or replaced a table that the block reads.
+    a replica. Also raises `SnapshotError` if the block queries a different database or makes no query, or if a
+    migration may have rewritten or replaced a table that the block reads.
     """
     dialect = dialect_of(connections[using].vendor)
     savepoints = Savepoints()
     with (
-        _snapshot_transaction(using),
-        steady_position(partial(_query, using), channel, dialect, savepoints) as position,
+        _snapshot_transaction(using) as migrations,
+        steady_position(partial(_query, using), channel, dialect, savepoints, migrations) as position,
         _reading(using, savepoints),
     ):
         yield position
@@ -89,12 +89,12 @@ def _query_without_hooks(connection: Any, statement: str) -> list[Any]:
 
 
 @contextmanager
-def _snapshot_transaction(using: str) -> Iterator[None]:
+def _snapshot_transaction(using: str) -> Iterator[int | None]:
     """Runs the block in a snapshot. On SQLite, atomic() would take the write lock, and hold up all senders."""
     if not transaction.get_autocommit(using):
         if not _is_test_case(using):
             raise SnapshotError(_HAS_BEGUN)
-        yield
+        yield None
         return
     connection = connections[using]
     transaction.set_autocommit(True, using)  # runs a pending health check, which may replace the driver's connection
@@ -104,8 +104,7 @@ def _snapshot_transaction(using: str) -> Iterator[None]:
             stack.enter_context(_repeatable_read(connection))
         try:
             transaction.set_autocommit(False, using)
-            begin_snapshot(partial(_query_without_hooks, connection), dialect_of(connection.vendor))
-            yield
+            yield begin_snapshot(partial(_query_without_hooks, connection), dialect_of(connection.vendor))
             transaction.commit(using)
         except BaseException:
             transaction.rollback(using)
