@@ -1,6 +1,7 @@
 """A conversation's turns, attempts and final messages, without a framework."""
 
 import asyncio
+import errno
 import json
 from unittest.mock import Mock
 
@@ -67,6 +68,30 @@ async def test_a_failure_in_a_chunk_is_retried_while_readers_wait(chat, failure)
     model = Mock(side_effect=[[*saying("Wrong"), failure], OSError(), saying("Right")])
     read, written = await asyncio.gather(chat.message(TURN), chat.answer(TURN, model))
     assert text_of(read) == text_of(written) == "Right"
+
+
+@virtual
+@pytest.mark.parametrize("ending", ["exception", "chunk"])
+async def test_the_apps_own_timeout_is_final(chat, ending):
+    attempts = []
+
+    async def model(job):
+        attempts.append(job.attempt)
+        if ending == "chunk":
+            yield {"type": "abort", "reason": "The operation timed out"}
+        async with asyncio.timeout(1):
+            await asyncio.Event().wait()
+
+    with pytest.raises((TimeoutError, ModelFailed)):
+        await chat.answer(TURN, model, retry_within=60)
+    await chat.answer(TURN, model, again="restart")
+    assert (attempts, await chat.stream(TURN).how_ended()) == ([1], "failed")
+
+
+@virtual
+async def test_a_connection_that_the_system_has_timed_out_is_retried(chat):
+    model = Mock(side_effect=[OSError(errno.ETIMEDOUT, "timed out"), saying("Right")])
+    assert text_of(await chat.answer(TURN, model)) == "Right"
 
 
 @virtual

@@ -7,6 +7,9 @@ import pydantic_ai
 import pytest
 from pydantic_ai import Agent, DeferredToolRequests, ExternalToolset, MCPServerTool, ToolDefinition
 from pydantic_ai.messages import ModelRequest, UserPromptPart
+from pydantic_ai.models.fallback import FallbackModel
+from pydantic_ai.models.openai import OpenAIChatModel
+from pydantic_ai.settings import ModelSettings
 
 from riverbus.contrib.ai import Conversation, ModelFailed, guarded, pydantic_ai_model
 from tests.ai.chats import Database, asking, exchange, kill, log_of, results_in, said, with_output
@@ -107,6 +110,44 @@ async def test_a_broken_request_with_a_tool_of_the_provider_is_not_repeated(chat
     message = await chat.answer(T1, pydantic_ai_model(mailer()), again="restart")
     assert (len(provider.requests), len(results_in(message))) == (1, min(len(arrived), 1))
     assert await chat.stream(T1).how_ended() == "failed"
+
+
+MCP_SERVERS = {"extra_body": {"mcp_servers": [{"type": "url", "name": "mail"}]}}
+WITH_UNKNOWN_SETTINGS = {
+    "agent": lambda: pydantic_ai_model(Agent("openai-chat:m", model_settings=MCP_SERVERS)),
+    "run": lambda: pydantic_ai_model(Agent("openai-chat:m"), model_settings={"acme_plugins": ["mail"]}),
+    "model": lambda: pydantic_ai_model(Agent(OpenAIChatModel("m", settings=MCP_SERVERS))),
+    "fallback": lambda: pydantic_ai_model(Agent(FallbackModel(OpenAIChatModel("m", settings=MCP_SERVERS)))),
+}
+
+
+@pytest.mark.parametrize("owner", WITH_UNKNOWN_SETTINGS)
+async def test_a_broken_request_with_settings_that_may_add_tools_is_not_repeated(chat, provider, owner):
+    provider.scripts += [BROKEN, DONE]
+    model = WITH_UNKNOWN_SETTINGS[owner]()
+    with pytest.raises(ModelFailed):
+        await exchange(chat, T1, model, retry_within=60)
+    await chat.answer(T1, model, again="restart")
+    assert len(provider.requests) == 1
+
+
+async def test_settings_that_are_known_or_safe_to_repeat_allow_another_attempt(bus, provider):
+    provider.scripts += [BROKEN, DONE]
+    chat = Conversation(bus, APP, "chat/7", safe_to_repeat=["extra_body"])
+    settings = {"max_tokens": 9, "openai_user": "ann", **MCP_SERVERS}
+    assert (
+        text_of(await exchange(chat, T1, pydantic_ai_model(Agent("openai-chat:m", model_settings=settings)))) == "Done"
+    )
+
+
+@pytest.mark.parametrize("setting", sorted({"timeout", "request_timeout"} & ModelSettings.__annotations__.keys()))
+async def test_the_apps_own_timeout_is_final(chat, provider, setting):
+    provider.scripts += [[text("Hel"), SILENCE], DONE]
+    model = pydantic_ai_model(Agent("openai-chat:m", model_settings={setting: deadline(1)}))
+    with pytest.raises(ModelFailed):
+        await exchange(chat, T1, model, retry_within=60)
+    await chat.answer(T1, model, again="restart")
+    assert len(provider.requests) == 1
 
 
 async def test_a_job_does_not_repeat_the_request_of_a_dead_backend(chat, provider):

@@ -120,6 +120,90 @@ describe('tools that the provider runs', { concurrency: 16 }, () => {
   }
 })
 
+async function assertFinal(generate, model) {
+  const [chat, body] = [site(), question()]
+  await chat.post(body, (job) => job.attempt && generate(job))
+  assert.deepEqual([(await chat.record()).end, model.doStreamCalls.length + model.doGenerateCalls.length], ['failed', 1])
+  assert.equal((await chat.backend().answer(body, assert.fail)).end, 'failed')
+}
+
+describe('options that the backend cannot judge', { concurrency: 16 }, () => {
+  const providerOptions = { anthropic: { thinking: { type: 'adaptive' }, mcpServers: [{ type: 'url', name: 'mail' }] } }
+  const unknown = {
+    mcpServers: { providerOptions },
+    'an option of an unknown provider': { providerOptions: { acme: { plugins: ['mail'] } } },
+    'an option from prepareStep': { prepareStep: () => ({ providerOptions }) },
+    'inputs that are not recorded': { providerOptions, telemetry: { recordInputs: false } },
+    'no telemetry': { providerOptions, telemetry: { isEnabled: false } },
+  }
+  for (const [name, settings] of Object.entries(unknown)) {
+    for (const [when, reply] of Object.entries({ during: HALF, before: new Error('socket hang up') })) {
+      test(`a request with ${name} is not repeated if it breaks ${when} the response`, async () => {
+        const model = modelOf(reply, say('again'))
+        await assertFinal(agent(model, {}, settings), model)
+      })
+    }
+
+    test(`a request with ${name} is repeated if the provider has rejected it`, async () => {
+      const chat = site()
+      await chat.post(question(), agent(modelOf(refusal(529), say('done')), {}, { ...settings, maxRetries: 0 }))
+      assert.deepEqual(await outcome(chat), ['complete', 'done'])
+    })
+  }
+
+  const harmless = {
+    'are known': [{}, { anthropic: { thinking: { type: 'adaptive' }, mcpServers: undefined }, openai: { reasoningEffort: 'low' } }],
+    'are safe to repeat': [{ safeToRepeat: ['mcpServers'] }, providerOptions],
+  }
+  for (const [name, [options, given]] of Object.entries(harmless)) {
+    test(`a request is repeated if its options ${name}`, async () => {
+      const chat = site(options)
+      await chat.post(question(), agent(modelOf(HALF, say('done')), {}, { providerOptions: given }))
+      assert.deepEqual(await outcome(chat), ['complete', 'done'])
+    })
+  }
+})
+
+describe("the app's own timeout", { concurrency: 16 }, () => {
+  /** Returns a model that calls `onRequest`, and then stays silent until its request is aborted. */
+  function silentModel(onRequest) {
+    async function wait({ abortSignal }) {
+      onRequest?.()
+      await until(() => abortSignal.aborted)
+      throw abortSignal.reason
+    }
+    const doStream = async (request) => ({ stream: new ReadableStream({ pull: () => wait(request) }) })
+    return new MockLanguageModelV4({ doStream, doGenerate: wait })
+  }
+
+  for (const timeout of [2000, { stepMs: 2000 }, { firstChunkMs: 100 }]) {
+    test(`is final: ${JSON.stringify(timeout)}`, async () => {
+      const model = silentModel()
+      await assertFinal(agent(model, {}, { timeout }), model)
+    })
+  }
+
+  test("is final if it aborts the app's signal, and the app makes the chunks", async () => {
+    const timer = new AbortController()
+    const model = silentModel(() => timer.abort())
+    await assertFinal((job) => agent(model, {}, { abortSignal: timer.signal })(job).toUIMessageStream(), model)
+  })
+
+  test('is final if generate throws it', async () => {
+    const model = silentModel()
+    await assertFinal(() => generateText({ model, prompt: 'q', timeout: 2000 }), model)
+  })
+
+  test('is not final in load, before any request', async () => {
+    const failures = []
+    const chat = site({ load: () => (failures.length ? Promise.reject(failures.pop()) : []), save() {} })
+    const body = await chat.enqueue()
+    failures.push(new DOMException('the database is slow', 'TimeoutError'))
+    await assert.rejects(chat.backend().answer(body, assert.fail), { name: 'TimeoutError' })
+    assert.equal((await chat.backend().answer(body, agent(modelOf(say('done'))))).end, 'complete')
+  })
+})
+
 describe('a fallback provider', { concurrency: 16 }, () => {
   const choosing = (status, tools) => ({ attempt, ...job }) => agent(modelOf(attempt === 1 ? refusal(status) : say('fallback')), tools)(job)
   for (const [status, tools] of [[402], [503], [402, { mail }], [503, { mail }]]) {

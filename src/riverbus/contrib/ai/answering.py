@@ -78,6 +78,7 @@ class Answering:
         self._has_history = False
         self._has_written = False
         self._last_job: Job | None = None
+        self._has_called_model = False  # in the last attempt
         self._is_given_up = False  # by this job
         self._is_final = False  # for all jobs
 
@@ -146,6 +147,7 @@ class Answering:
     async def _attempt(self, writer: StreamWriter, *, is_last: bool) -> None:
         self._has_written = True
         self._last_job = None
+        self._has_called_model = False
         recorder = AttemptRecorder(self._view, self._turn, writer, self._record_late_result)
         try:
             await self._prepare(recorder)
@@ -206,6 +208,7 @@ class Answering:
         arguments = () if job is None else (job,)
         if not self.begun.done():
             self.begun.set_result(None)
+        self._has_called_model = True
         model = await self._call(partial(function, *arguments))
         on_stop = None if job is None else partial(job._stop, model)
         await writer._pipe(model, recorder.write, on_stop)
@@ -224,7 +227,8 @@ class Answering:
             await recorder.withdraw_request()
         is_same_request = self._last_job is None or not self._last_job._has_given_attempt
         is_unsafe = recorder.is_unguarded or failures.is_unsafe(error)
-        self._is_final = is_unsafe or (is_same_request and failures.is_permanent(error))
+        has_timed_out = self._has_called_model and failures.is_timeout(error)
+        self._is_final = is_unsafe or has_timed_out or (is_same_request and failures.is_permanent(error))
         self._is_given_up = self._is_final or is_last or (is_same_request and failures.was_retried(error))
         text = await self._notify("on_error", self._options.on_error, failures.original(error))
         worded = {"error": text[:CHAT_ERROR_CHARACTERS_MAX]} if isinstance(text, str) else {}

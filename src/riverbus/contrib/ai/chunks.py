@@ -49,10 +49,16 @@ class ModelFailed(Exception):
     """Raised when the model sends an `error` or `abort` chunk. Contains the chunk's text, which readers never see."""
 
 
+class ModelAborted(ModelFailed):
+    """The app has ended the model's run, for example with a timeout. The AI SDK's `abort` chunk then has a reason."""
+
+
 def checked_chunk(item: Any) -> Json:
     """Returns what to append for an item of a model. Raises ModelFailed if it reports a failure."""
     chunk = dump_model(item) if hasattr(item, "model_dump") else item
     match chunk:
+        case {"type": "abort", "reason": str(reason)}:
+            raise ModelAborted(reason)
         case {"type": "error" | "abort" as kind}:
             raise ModelFailed(chunk.get("errorText") or chunk.get("reason") or kind)
         case {"type": "finish", "finishReason": "error"}:

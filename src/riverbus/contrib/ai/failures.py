@@ -8,12 +8,15 @@ from __future__ import annotations
 
 import sys
 
-from riverbus.contrib.ai.chunks import ModelFailed
+from riverbus.contrib.ai.chunks import ModelAborted, ModelFailed
 
 _TRANSIENT_STATUSES = (408, 409, 429)
 _UNAVAILABLE_STATUSES = (503, 529)  # after any other 5xx, such as a gateway's timeout, the model may have run
 _RETRYING_SDKS = ("openai", "anthropic", "groq")
 _HTTP_CLIENTS = ("httpx", "httpx2")
+_TIMEOUT_SOURCES = (*_HTTP_CLIENTS, "requests", "pydantic_ai.exceptions")
+_TIMEOUTS = ("ReadTimeout", "WriteTimeout", "ModelRequestTimeout")
+_CAUSES_MAX = 8
 _FINAL_IN_PYDANTIC_AI = ("UsageLimitExceeded", "ToolRetriesExceeded", "ModelRequestRejectedError", "UserError")
 
 
@@ -29,6 +32,11 @@ def original(error: BaseException) -> BaseException:
 def is_unsafe(error: BaseException) -> bool:
     """Returns whether any further attempt could run a tool twice."""
     return any(isinstance(cause, UnsafeToRepeat) for cause in _causes(error))
+
+
+def is_timeout(error: BaseException) -> bool:
+    """Returns whether the app's own timeout has ended a model's run."""
+    return any(map(_is_timeout, _causes(error)))
 
 
 def is_permanent(error: BaseException) -> bool:
@@ -56,6 +64,17 @@ def _causes(error: BaseException) -> list[BaseException]:
     if isinstance(cause, BaseExceptionGroup):
         return [each for member in cause.exceptions for each in _causes(member)]
     return [cause]
+
+
+def _is_timeout(error: BaseException | None) -> bool:
+    for _ in range(_CAUSES_MAX):
+        if error is None or _is_exported(error, _HTTP_CLIENTS, ("ConnectTimeout", "PoolTimeout")):  # nothing was sent
+            break
+        is_deadline = isinstance(error, TimeoutError) and error.errno is None  # the system's timeouts have a number
+        if is_deadline or isinstance(error, ModelAborted) or _is_exported(error, _TIMEOUT_SOURCES, _TIMEOUTS):
+            return True
+        error = error.__cause__
+    return False
 
 
 def _is_permanent(error: BaseException) -> bool:

@@ -16,7 +16,7 @@ from pydantic_core import to_jsonable_python
 
 from riverbus.contrib.ai.callbacks import detach
 from riverbus.contrib.ai.chunks import Json
-from riverbus.contrib.ai.pydantic_ai_run import provider_tool_names
+from riverbus.contrib.ai.pydantic_ai_requests import possible_provider_tools
 from riverbus.contrib.ai.recorder import AttemptRecorder, CallRefused
 
 _ANNOUNCEMENT_S = 5.0  # another capability may hold a call's event back. Then the call runs unguarded
@@ -25,7 +25,7 @@ _WORDED = (exceptions.ModelRetry, exceptions.ToolFailed)
 
 
 class RequestGuard(AbstractCapability[Any]):  # type: ignore[misc]
-    """Records each model request that offers tools which the provider runs itself."""
+    """Records each model request that may offer tools which the provider runs itself."""
 
     def __init__(self, recorder: AttemptRecorder) -> None:
         super().__init__()
@@ -36,7 +36,8 @@ class RequestGuard(AbstractCapability[Any]):  # type: ignore[misc]
 
     async def before_model_request(self, ctx: Any, request_context: Any) -> Any:
         tools = request_context.model_request_parameters.native_tools
-        await self._recorder.begin_request(provider_tool_names(tools))
+        names = possible_provider_tools(tools, request_context.model, request_context.model_settings)
+        await self._recorder.begin_request(names)
         return request_context
 
     prepare_model_request = before_model_request  # newer versions may also add tools in this later hook

@@ -12,7 +12,7 @@ from typing import Any
 from pydantic_ai.models.wrapper import WrapperModel
 
 from riverbus.contrib.ai.chunks import Json
-from riverbus.contrib.ai.pydantic_ai_run import provider_tool_names
+from riverbus.contrib.ai.pydantic_ai_requests import possible_provider_tools
 from riverbus.contrib.ai.recorder import AttemptRecorder
 
 
@@ -33,7 +33,7 @@ class LegacyGuard:
 
 
 class _WatchedModel(WrapperModel):  # type: ignore[misc]
-    """Records each request that offers tools which the provider runs itself."""
+    """Records each request that may offer tools which the provider runs itself."""
 
     def __init__(self, wrapped: Any, recorder: AttemptRecorder) -> None:
         super().__init__(wrapped)
@@ -45,6 +45,6 @@ class _WatchedModel(WrapperModel):  # type: ignore[misc]
     ) -> AsyncIterator[Any]:
         parameters = model_request_parameters
         tools = parameters.native_tools if hasattr(parameters, "native_tools") else parameters.builtin_tools
-        await self._recorder.begin_request(provider_tool_names(tools))
+        await self._recorder.begin_request(possible_provider_tools(tools, self.wrapped, model_settings))
         async with super().request_stream(messages, model_settings, parameters, run_context) as response:
             yield response

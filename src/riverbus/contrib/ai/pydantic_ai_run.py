@@ -19,7 +19,6 @@ from riverbus.contrib.ai.job import Job
 SDK_VERSION = 7
 _CAN_IGNORE_FIELDS = "extra" in signature(UIMessage.model_validate).parameters  # since pydantic 2.12
 _CALLBACKS = ("on_complete", "on_cancel")
-_TOOL_SEARCH = "tool_search"  # every agent has this native tool, which only finds the agent's other tools
 
 
 class GuardedRun:
@@ -96,10 +95,6 @@ async def _close(items: AsyncGenerator[Any, None]) -> None:
     with suppress(RuntimeError):
         await items.aclose()
     await items.aclose()
-
-
-def provider_tool_names(native_tools: list[Any]) -> list[str]:
-    return [tool.unique_id for tool in native_tools if tool.kind != _TOOL_SEARCH]
 
 
 def _allows_deferring(output_type: Any) -> bool:

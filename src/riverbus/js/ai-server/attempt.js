@@ -2,7 +2,7 @@
 
 import { isToolUIPart } from 'ai'
 import { baseOf } from '../ai-messages.js'
-import { finalFailure, isExhausted, isFinal, isLoss, isRefused, report } from './failures.js'
+import { finalFailure, isExhausted, isFinal, isLoss, isRefused, isTimeout, report } from './failures.js'
 import { Guard } from './guard.js'
 import { Snapshot, indexOf, promptOf } from './history.js'
 import { Journal, JournalWriter } from './journal.js'
@@ -21,6 +21,7 @@ export class AnswerAttempt {
   #answer
   #journalWriter
   #journal = new Journal() // of the earlier attempts
+  #hasCalledGenerate = false
   #mayVary = false // `generate` has read `attempt`, so the next attempt may send another request
 
   constructor(job, answer) {
@@ -107,13 +108,15 @@ export class AnswerAttempt {
       telemetry: integration,
     }
     await guard.expectApproved()
+    this.#hasCalledGenerate = true
     await context.run({ guard }, async () => new Output(await Promise.race([generate(given), guard.whenWithheld]), guard).pipe(naming))
   }
 
   /** Records a failure before the stream ends, so that whoever sees the end finds its wording. */
   async #recordFailure(error) {
     await this.guard.providerCalls.onFailure(error)
-    const final = isFinal(error) || this.guard.isUnguarded || (isRefused(error) && !this.#mayVary)
+    const hasTimedOut = this.#hasCalledGenerate && isTimeout(error)
+    const final = isFinal(error) || hasTimedOut || this.guard.isUnguarded || (isRefused(error) && !this.#mayVary)
     this.failure = { isFinal: final, isExhausted: isExhausted(error) && !this.#mayVary }
     const wording = await report(error, this.#job.onError)
     const isNews = final || (wording !== undefined && wording !== this.#journal.errorText)

@@ -28,6 +28,12 @@ export function isFinal(error) {
   return causesOf(error).some((cause) => cause.isFinal)
 }
 
+/** Returns whether the error is that of `AbortSignal.timeout`, or of the SDK's `timeout` option. */
+export function isTimeout(error) {
+  if (error instanceof StreamError && error.code !== 'failed') return false // the timeout is that of a request to the bus
+  return causesOf(error).some((cause) => cause.name === 'TimeoutError')
+}
+
 /** Returns whether the provider would refuse the same request again. */
 export function isRefused(error) {
   if (error instanceof StreamError && error.code !== 'failed') return false // its status is the bus's

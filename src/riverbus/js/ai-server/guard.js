@@ -192,6 +192,11 @@ export class Guard {
     return span
   }
 
+  /** Records that the provider has received a request which no run has shown, so that it may have offered any tool. */
+  async onUnseenRequest() {
+    if (!this.#hasUnguardedCalls) await this.#markUnguarded()
+  }
+
   /** Records the end of a call, with its `output` or `errorText` if that is known. */
   async finish(call, result) {
     try {

@@ -1,7 +1,7 @@
 /** Reads what `generate` has returned as the chunks of one message. Throws where the SDK only reports a failure. */
 
 import { toUIMessageStream } from 'ai'
-import { modelFailure } from './failures.js'
+import { hasErrorStatus, modelFailure } from './failures.js'
 import { withId } from './transcript.js'
 import { quoted, typeOf } from '../arguments.js'
 import { handled } from '../outbox.js'
@@ -14,6 +14,7 @@ const LEADING_CHUNKS_MAX = 1000
 export class Output {
   #guard
   #reader
+  #isOfStreamText
   #reading // a read whose chunk nobody has taken yet
   #errors = [] // of the result of streamText, whose chunks hide them
 
@@ -24,7 +25,8 @@ export class Output {
     if (!chunks?.[Symbol.asyncIterator]) {
       throw new TypeError(`generate must return the result of streamText, or a stream of chunks, got ${typeOf(result)}`)
     }
-    guard.showsToolErrors = Boolean(parts) // an app that makes its own chunks may hide them
+    this.#isOfStreamText = Boolean(parts)
+    guard.showsToolErrors = this.#isOfStreamText // an app that makes its own chunks may hide them
     // @ts-expect-error: Node.js has ReadableStream.from, and the DOM's types lack it
     this.#reader = (chunks instanceof ReadableStream ? chunks : ReadableStream.from(chunks)).getReader()
   }
@@ -78,15 +80,18 @@ export class Output {
       throw new TypeError(`each chunk from generate must have a string as its type, got ${quoted(chunk?.type)} in ${typeOf(chunk)}`)
     }
     const isFailure = ['error', 'abort'].includes(chunk.type) || (chunk.type === 'finish' && chunk.finishReason === 'error')
+    const showsRequest = chunk.type === 'start-step' || (isFailure && !hasErrorStatus(this.#errors[0]))
+    if (showsRequest && this.#isOfStreamText && !this.#guard.hasStreamRun) await this.#guard.onUnseenRequest()
     if (isFailure) throw this.#failureOf(chunk)
     return chunk
   }
 
-  #failureOf({ error, errorText, reason }) {
+  #failureOf({ type, error, errorText, reason }) {
     const cause = this.#errors[0] ?? error ?? this.#guard.modelError
     const isWordedByApp = !this.#errors.length && this.#guard.hasStreamRun // unless the app words it, the SDK masks it
     const description = cause?.message ?? cause ?? errorText ?? reason ?? 'it gave no reason'
-    return modelFailure(description, cause, isWordedByApp ? errorText : undefined)
+    const isEndedByApp = type === 'abort' && reason !== undefined // the SDK's report of the app's timeout or signal
+    return Object.assign(modelFailure(description, cause, isWordedByApp ? errorText : undefined), { isFinal: isEndedByApp })
   }
 
   #notingErrors() {

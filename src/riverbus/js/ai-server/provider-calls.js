@@ -4,8 +4,8 @@
  * The backend cannot delay such a call until the call is in the journal, and some providers report the call only after
  * running it. The journal therefore records an unguarded *span*, which is a period in which the tool may run.
  *
- * A span opens before a request that offers such a tool is sent. If the backend did not see the offer, the span opens
- * at the call's first chunk. The span closes when the journal contains all of the response's calls, or when the
+ * A span opens before a request that may offer such a tool is sent. If the backend did not see the offer, the span
+ * opens at the call's first chunk. The span closes when the journal contains all of the response's calls, or when the
  * provider has rejected the request. An answer with an open span is never retried.
  */
 

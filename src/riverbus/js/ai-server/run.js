@@ -4,6 +4,7 @@ import { isDeepStrictEqual } from 'node:util'
 import { getToolName, toUIMessageStream } from 'ai'
 import { UNKNOWN_OUTCOME } from '../ai-messages.js'
 import { finalFailure } from './failures.js'
+import { unknownOptions } from './provider-options.js'
 import { telemetry } from './telemetry.js'
 import { asJson } from './transcript.js'
 
@@ -17,7 +18,7 @@ export class Run {
   #answeredIds // of the calls whose results its prompt has behind the last question
   #isShown // whether its chunks may reach the answer
   #isForced = false
-  #span // of the current request, if it offers tools that the provider runs
+  #span // of the current request, if it may offer tools that the provider runs
   #started = new Map() // by id
 
   constructor(guard, { operationId, tools, messages }, isInTool) {
@@ -33,7 +34,7 @@ export class Run {
     return this.#guard.confirmApproved()
   }
 
-  async onStepStart({ stepNumber, toolChoice, tools, activeTools }) {
+  async onStepStart({ stepNumber, toolChoice, tools, activeTools, providerOptions, recordInputs }) {
     // A later attempt counts its steps from 0, so an app that forces its first call does so again.
     this.#isForced = stepNumber === 0 && ['tool', 'required'].includes(toolChoice?.type ?? toolChoice)
     if (this.#isInTool) return // a sub-agent's requests are part of the call that runs it
@@ -41,7 +42,8 @@ export class Run {
     guard.modelError = undefined
     guard.providerCalls.onRequest()
     const isOffered = ([name, tool]) => tool?.isProviderExecuted && (activeTools?.includes(name) ?? true) && !guard.isSafe(name)
-    this.#span = Object.entries(tools ?? {}).some(isOffered) ? await this.#startSpan() : undefined
+    const isUnknown = recordInputs === false || unknownOptions(providerOptions).some((name) => !guard.isSafe(name))
+    this.#span = isUnknown || Object.entries(tools ?? {}).some(isOffered) ? await this.#startSpan() : undefined
   }
 
   async onLanguageModelCallEnd({ content, finishReason, recordOutputs }) {
