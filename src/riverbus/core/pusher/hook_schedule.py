@@ -23,7 +23,7 @@ from riverbus.core.pusher.hook_backlog import Channel
 from riverbus.messages.pusher import Webhook
 
 
-class _Queue(Struct, eq=False):
+class _ChannelQueue(Struct, eq=False):
     heap: list[tuple[float, int, bytes, Channel]] = []  # by due time. The shard and the name break ties
     active: int = 0  # requests in flight
     probed_at: float = -inf
@@ -36,7 +36,7 @@ class Request(Struct):
     """The channels of one request, each with its events up to `sending_until`."""
 
     posted_at: float
-    queue: _Queue
+    queue: _ChannelQueue
     is_retry: bool  # the receiver has accepted another request since these events last failed
     channels: list[Channel] = []
     numbers: dict[int, list[int]] = {}  # by shard
@@ -47,9 +47,9 @@ class Request(Struct):
 class Schedule:
     def __init__(self, webhook: Webhook) -> None:
         self.webhook = webhook
-        self.fresh = _Queue()  # channels whose first event has not failed
-        self._failed = _Queue()
-        self._rejected = _Queue()  # channels whose first event has used a part of its `retry` period
+        self.fresh = _ChannelQueue()  # channels whose first event has not failed
+        self._failed = _ChannelQueue()
+        self._rejected = _ChannelQueue()  # channels whose first event has used a part of its `retry` period
         self._queues = [self.fresh, self._failed, self._rejected]  # they take turns
         self._active = 0
         self._accepted_at = -inf  # when the last accepted request was posted
@@ -93,7 +93,7 @@ class Schedule:
     def _needs_probe(self, channel: Channel) -> bool:
         return self._failures >= limits.HOOK_DOWN_AFTER or channel.failed_at > self._accepted_at
 
-    def _due_at(self, queue: _Queue) -> float:
+    def _due_at(self, queue: _ChannelQueue) -> float:
         # Rejected events may make the receiver hang, so they leave half of the concurrency to the others.
         if not queue.heap or (queue is self._rejected and 2 * queue.active >= self.webhook.concurrency):
             return inf
