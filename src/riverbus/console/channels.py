@@ -27,7 +27,7 @@ from riverbus.quoting import echoed
 if TYPE_CHECKING:
     from riverbus.core.sessions.registry import Registry
 
-_SPECIAL = frozenset(b"*?[\\")
+WILDCARDS = frozenset(b"*?[")
 
 
 class FoundChannel(msgspec.Struct):
@@ -138,7 +138,7 @@ def _pages(registry: Registry, is_wanted: Callable[[bytes], bool] | None) -> Ite
 def _matcher(given: Given) -> Callable[[bytes], bool] | None:
     """Returns a test of names for the parameter `match`, or None if all names match."""
     wanted = name_of_text(given.get("match", ""))
-    if _SPECIAL.intersection(wanted):
+    if WILDCARDS.intersection(wanted):
         return Glob(wanted).matches
     return (lambda name: wanted in name) if wanted else None
 

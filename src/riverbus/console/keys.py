@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from riverbus.commands.databases import stored_name
-from riverbus.console.channels import database_of
+from riverbus.console.channels import WILDCARDS, database_of
 from riverbus.core.delivery.reports import Given, limit_of, name_of_text, text_of
 from riverbus.core.local.state import keyspace_of, machine_of, machines_of, read_time_ms
 from riverbus.core.loop.cold_reads import fetching
@@ -37,7 +37,6 @@ if TYPE_CHECKING:
 TYPES = ("string", "hash", "set", "zset", "list", "stream")
 _CURSOR = re.compile(r"([0-9]{1,5})-([0-9]{1,5})-((?:[0-9a-f]{2})*)")
 _CURSOR_NAME_BYTES_MAX = STORED_PREFIX_BYTES + CHANNEL_BYTES_MAX + 1
-_WILDCARDS = frozenset(b"*?[")
 _SORT_US, _SUMMARY_US = 2, 15  # for each key that is found
 
 
@@ -156,7 +155,7 @@ def _pattern_of(given: Given) -> bytes:
         wanted = checked_pattern(name_of_text(given.get("match", "")))
     except CommandError as error:
         raise ValueError(str(error).removeprefix("ERR ")) from None
-    return wanted if _WILDCARDS.intersection(wanted) else b"*%b*" % literal(wanted)
+    return wanted if WILDCARDS.intersection(wanted) else b"*%b*" % literal(wanted)
 
 
 def _type_of(given: Given) -> str:

@@ -113,7 +113,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The webhooks of app {{ $labels.app }} are delayed by {{ $value | humanizeDuration }}."
-          description: "What to do: check the backend's responses: riverbus app log APP --kind webhook. If they are 2xx, raise the webhook's concurrency or batch, or make the backend respond faster. For a single busy channel, raise batch. If requests time out, lower concurrency to the number of workers that the backend has. `riverbus doctor` has the details."
+          description: "What to do: check the backend's responses: riverbus app log APP --kind webhook. If they are 2xx, raise the webhook's concurrency or batch, or make the backend respond faster. For a single busy channel, raise batch. `riverbus doctor` has the details."
       - alert: RiverbusOutboxSilent
         expr: "min by (job, outbox) (riverbus_outbox_silent_seconds) > 30"
         for: 2m

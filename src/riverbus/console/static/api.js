@@ -40,6 +40,17 @@ export class Refused extends Error {
 /** Views call `page.ask` instead, which tells the user when the data is not current. */
 export const ask = (path, given = {}, signal = null) => send('GET', `${path}?${new URLSearchParams(given)}`, undefined, signal)
 
+/**
+ * Returns the `match` that finds a typed part of a name. Only `*` is a wildcard, so `cart[42]` and `what?` find themselves.
+ *
+ * The node first reads `\\` as a backslash and `\xff` as a byte, which is how it shows names, and then applies a pattern.
+ */
+export function namePattern(typed) {
+  const text = typed.trim()
+  const pattern = text.replace(/\\x[0-9a-f]{2}|\\\\?|[?[]/g, (found) => `\\\\${found === '\\' ? '\\\\' : found}`)
+  return text === '' || text.includes('*') ? pattern : `*${pattern}*`
+}
+
 const changing = new Set()
 
 /** Makes a change, unless the same change is still waiting for its answer. Leaving the view does not cancel a change. */

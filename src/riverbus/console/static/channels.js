@@ -1,5 +1,6 @@
 // Finds channels. The node searches all of them, so it is asked only when somebody has stopped typing.
 
+import { namePattern } from './api.js'
 import { h } from './dom.js'
 import { ago, bytes, count, isTime, many, rate } from './figures.js'
 import { link } from './page.js'
@@ -14,7 +15,7 @@ export function channels(page) {
 
   const poll = async () => {
     const asked = { match, order, limit: 100 }
-    const answer = await page.ask('api/channels', asked)
+    const answer = await page.ask('api/channels', { ...asked, match: namePattern(match) })
     if (asked.match === match && asked.order === order) found = answer
     draw()
   }

@@ -1,5 +1,6 @@
 // Pages through the keys of a database. One request searches only so far, so a rare pattern takes several.
 
+import { namePattern } from './api.js'
 import { cache } from './cache.js'
 import { h } from './dom.js'
 import { bytes, count, duration, many } from './figures.js'
@@ -19,7 +20,7 @@ export function keys(page) {
 
   async function search() {
     const number = ++searches
-    for await (const soFar of scan(page, 'api/keys', given(), 'keys')) {
+    for await (const soFar of scan(page, 'api/keys', given({ match: namePattern(asked.match) }), 'keys')) {
       if (number !== searches) return
       found = soFar
       databases = found.databases ?? databases

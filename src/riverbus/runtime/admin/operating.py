@@ -269,7 +269,7 @@ OPERATIONS = (
         "POST",
         "/api/apps/{app}",
         apps.set_app,
-        logged=("rotate", "drop_old_secret"),
+        logged=("rotate", "drop_old_secret", "keep_old_secret"),
         takes=apps.SET_FIELDS,
         nullable=apps.FIELDS_WITH_DEFAULTS,
     ),
