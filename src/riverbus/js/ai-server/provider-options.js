@@ -5,11 +5,11 @@
  */
 
 const HARMLESS = new Set([
-  ...['effort', 'reasoning', 'reasoningEffort', 'reasoningFormat', 'reasoningSummary', 'sendReasoning', 'thinking', 'thinkingConfig'],
-  ...['cacheControl', 'promptCacheKey', 'promptCacheRetention', 'serviceTier'],
-  ...['labels', 'metadata', 'safetyIdentifier', 'safetySettings', 'store', 'user'],
-  ...['include', 'logitBias', 'logprobs', 'maxCompletionTokens', 'strictJsonSchema', 'structuredOutputs', 'textVerbosity'],
-  ...['disableParallelToolUse', 'parallelToolCalls', 'toolStreaming'],
+  'effort', 'reasoning', 'reasoningEffort', 'reasoningFormat', 'reasoningSummary', 'sendReasoning', 'thinking', 'thinkingConfig',
+  'cacheControl', 'promptCacheKey', 'promptCacheRetention', 'serviceTier',
+  'labels', 'metadata', 'safetyIdentifier', 'safetySettings', 'store', 'user',
+  'include', 'logitBias', 'logprobs', 'maxCompletionTokens', 'strictJsonSchema', 'structuredOutputs', 'textVerbosity',
+  'disableParallelToolUse', 'parallelToolCalls', 'toolStreaming',
 ])
 
 /** Returns the names of the options that are not known to be harmless. */
