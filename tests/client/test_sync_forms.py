@@ -100,11 +100,17 @@ def test_each_call_takes_what_append_takes(value, plain):
         typed = riverbus.Channel("typed")
         bus.publish(typed, value)
         assert bus.history(typed)[0].payload == plain
-        sent = {app.trigger(bus, "events", "news", value): plain for app in (APP, SYNC_APP)}
+        sent = {SYNC_APP.trigger(bus, "events", "news", value): plain}
         assert {each.id: json.loads(each.payload)["data"] for each in bus.history("events")} == sent
     assert json.loads(APP.authorize("1.2", "presence-a", {"user_info": value})["channel_data"]) == {"user_info": plain}
     assert json.loads(APP.sign_in("1.2", {"user_info": value})["user_data"]) == {"user_info": plain}
     assert jwt.decode(APP.token(info=value), options={"verify_signature": False})["info"] == plain
+
+
+async def test_an_async_app_takes_them_too():
+    async with within(10), riverbus.embedded() as bus:
+        sent = {await APP.trigger(bus, "events", "news", value): plain for value, plain in VALUES}
+        assert {each.id: json.loads(each.payload)["data"] for each in await bus.history("events")} == sent
 
 
 async def test_a_channel_layer_takes_them_too():

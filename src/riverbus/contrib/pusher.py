@@ -13,15 +13,16 @@ from __future__ import annotations
 
 import asyncio
 import hmac
+import inspect
+import sys
 import time
 from base64 import b64encode
-from collections.abc import Coroutine, Iterable, Mapping
-from functools import partial
+from collections.abc import Callable, Iterable, Mapping
+from functools import wraps
 from hashlib import sha256
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from ssl import SSLContext
-from types import MethodType
-from typing import TYPE_CHECKING, Any, Literal, overload
+from typing import Any, Literal, TypeVar, cast, overload
 from urllib.parse import quote, urlencode, urlsplit
 
 import msgspec
@@ -30,8 +31,6 @@ import riverbus
 from riverbus.client.stream_json import json_of
 from riverbus.client.streams import PREFIX, TTL_S
 from riverbus.client.web_events import checked_data
-from riverbus.contrib.async_marks import UnmarkedMethod, marked_async
-from riverbus.contrib.thread_pools import start_if_in_worker
 from riverbus.limits import HISTORY_PAGE_EVENTS
 from riverbus.messages import MessageId, NotAccepted, OutcomeUnknown
 from riverbus.messages.pusher import ENCRYPTED, SOCKET_ID, Event
@@ -39,6 +38,27 @@ from riverbus.messages.tokens import Rights, issue
 
 _REASON_BYTES = 1000  # a proxy's error may be a whole web page
 _ANSWER_S = 30.0  # a node waits through a failover before it answers
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+def _rejects_sync_bus(method: F) -> F:
+    """Make an async method reject a sync bus when it is called, because a caller with a sync bus will never await it.
+
+    The result is still a coroutine function for `inspect`, so that frameworks and mocks know to await it.
+    """
+
+    @wraps(method)
+    def checked(self: App, bus: riverbus.Bus | riverbus.sync.Bus, *arguments: Any, **keywords: Any) -> Any:
+        if isinstance(bus, riverbus.sync.Bus):
+            raise TypeError("bus must come from riverbus.connect(), got a sync bus: use SyncApp with that one")
+        return method(self, bus, *arguments, **keywords)
+
+    if sys.version_info >= (3, 12):
+        inspect.markcoroutinefunction(checked)
+    else:
+        checked.__code__ = checked.__code__.replace(co_flags=checked.__code__.co_flags | inspect.CO_COROUTINE)
+    return cast(F, checked)
 
 
 class _BaseApp:
@@ -170,15 +190,8 @@ class _BaseApp:
 class App(_BaseApp):
     """A backend client for one `[[app]]` in the nodes' configuration. If you don't use asyncio, use `SyncApp`."""
 
-    if not TYPE_CHECKING:  # otherwise a type checker would accept any attribute
-
-        def __getattribute__(self, name: str) -> Any:
-            value = super().__getattribute__(name)
-            is_marked = isinstance(value, MethodType) and value.__func__ is _MARKED_TRIGGER
-            return UnmarkedMethod(value) if is_marked else value
-
-    @overload
-    def trigger(
+    @_rejects_sync_bus
+    async def trigger(
         self,
         bus: riverbus.Bus,
         channel: str,
@@ -188,52 +201,17 @@ class App(_BaseApp):
         socket_id: str | None = None,
         key: str | None = None,
         traceparent: str | None = None,
-    ) -> Coroutine[Any, Any, MessageId]: ...
-
-    @overload
-    def trigger(
-        self,
-        bus: riverbus.sync.Bus,
-        channel: str,
-        event: str,
-        data: Any,
-        *,
-        socket_id: str | None = None,
-        key: str | None = None,
-        traceparent: str | None = None,
-    ) -> MessageId: ...
-
-    @marked_async
-    def trigger(
-        self,
-        bus: riverbus.Bus | riverbus.sync.Bus,
-        channel: str,
-        event: str,
-        data: Any,
-        *,
-        socket_id: str | None = None,
-        key: str | None = None,
-        traceparent: str | None = None,
-    ) -> Coroutine[Any, Any, MessageId] | MessageId:
+    ) -> MessageId:
         """Send an event to all browsers that subscribe to a channel, except the browser with `socket_id`.
-
-        Await the result, unless `bus` is from `riverbus.sync`. In a thread, prefer `SyncApp`. If you do call this
-        method from a worker thread, as in a background task, the event is sent without an `await`.
 
         `data` is a string, or any value that `StreamWriter.append` accepts. `traceparent` is passed on to the browsers.
         `key`, the returned ID and the errors are the same as for `Bus.publish`.
 
         Also raises `ValueError` if a name is not valid for browsers, or if the channel is encrypted and `data` lacks
-        `nonce` and `ciphertext`.
+        `nonce` and `ciphertext`. Raises `TypeError` if `App` is given a sync bus, or `SyncApp` an async bus.
         """
-        encode = partial(_encode_event, channel, event, data, socket_id, traceparent)
-        if isinstance(bus, riverbus.sync.Bus):
-            return bus.publish(self._prefix + channel, encode(), key)
-
-        async def publish() -> MessageId:
-            return await bus.publish(self._prefix + channel, encode(), key)
-
-        return start_if_in_worker(bus, publish())
+        payload = _encode_event(channel, event, data, socket_id, traceparent)
+        return await bus.publish(self._prefix + channel, payload, key)
 
     async def revoke_tokens(self, url: str, user: str | int, *, tls: SSLContext | None = None) -> None:
         """Revoke the user's tokens that were issued up to the current second, and close the connections that use them.
@@ -282,9 +260,6 @@ class App(_BaseApp):
         errors.
         """
         return await asyncio.to_thread(self._history, url, channel, limit, direction, cursor, tls)
-
-
-_MARKED_TRIGGER = App.trigger  # remains the same while a test patches the class
 
 
 class SyncApp(_BaseApp):
