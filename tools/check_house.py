@@ -26,7 +26,6 @@ FUNCTION_LINES_MAX = 70
 HEADER_LINES_MAX = 30
 
 PROGRAMS = frozenset({"riverbus", "riverbus.cli.__main__", "riverbus.cli.main"})
-NAMED_BY_PICKLES = frozenset({"riverbus.client.channel", "riverbus.client.nouns", "riverbus.client.observer"})
 DOCUMENTS = ("ARCHITECTURE.md", "README.md", "CONTRIBUTING.md", "docs/develop/code-map.md")
 _FILE_NAME = re.compile(r"(?<![\w./~-])[\w.-][\w./-]*\.(?:py|rs|md|toml|lock|txt)\b")  # not absolute paths
 _ADDRESS = re.compile(r"\w+://\S+|\]\(\.\./[^)]*\)")  # tests/docs/test_links.py checks the relative links
@@ -93,7 +92,7 @@ def dead_modules(package: list[Module]) -> Iterator[str]:
         is_used = (
             module.name in used or module.path.name == "__init__.py" or module.name.startswith("riverbus.contrib.")
         )
-        if not is_used and module.name not in PROGRAMS | NAMED_BY_PICKLES:
+        if not is_used and module.name not in PROGRAMS:
             yield f"{module.path}: nothing imports it"
 
 

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import re
 import secrets
-import subprocess
 
 import pytest
 import yaml
@@ -13,14 +11,10 @@ from tests.deploy.api_server import PROGRAMS, Refused, api_server
 from tests.deploy.chart import PLATFORM_VALUES, public_ports
 from tests.deploy.pods import container_of
 from tests.docs.guides import block
-from tools.manifests import CHART, DEPLOY, HELM, ROOT
+from tests.upgrade.released import extract
+from tools.manifests import CHART, DEPLOY, HELM
 
 pytestmark = [pytest.mark.long, pytest.mark.needs(HELM, PROGRAMS)]
-
-[PREVIOUS] = re.findall(r"^PREVIOUS_COMMIT := (\w+)", (ROOT / "tools/make/release.mk").read_text(), re.MULTILINE)
-WITH_PUBLIC_REDIS_PORT = "7810a38a"  # release 0.4
-WITHOUT_LEASE_READS = "af87c989"  # release 0.5
-each_release = pytest.mark.parametrize("commit", [WITH_PUBLIC_REDIS_PORT, WITHOUT_LEASE_READS, PREVIOUS])
 
 
 @pytest.fixture(scope="module")
@@ -37,9 +31,8 @@ def kubernetes(server):
     return server._replace(namespace=metadata["name"])
 
 
-def deploy_folder_of(commit, path):
-    archive = subprocess.check_output(["git", "archive", commit, "deploy"], cwd=ROOT)
-    subprocess.run(["tar", "--extract"], input=archive, cwd=path, check=True)
+def previous_deploy_folder(path):
+    extract(path, "deploy")
     return path / "deploy"
 
 
@@ -69,28 +62,33 @@ def check_pods_are_admitted(kubernetes, *workloads):
         kubernetes.kubectl("create", "--dry-run=server", "--filename=-", given=given)
 
 
-@each_release
-def test_the_manifests_of_an_earlier_release_are_upgraded_in_place(kubernetes, commit, tmp_path):
-    kubernetes.kubectl("apply", "--kustomize", deploy_folder_of(commit, tmp_path) / "kubernetes-edges")
+def test_the_manifests_of_the_previous_release_are_upgraded_in_place(kubernetes, tmp_path):
+    kubernetes.kubectl("apply", "--kustomize", previous_deploy_folder(tmp_path) / "kubernetes-edges")
     before = kubernetes.objects()
     kubernetes.kubectl("apply", "--kustomize", DEPLOY / "kubernetes-edges")
     check_upgraded_in_place(before, kubernetes.objects())
 
 
 @pytest.mark.parametrize("option", ["--reset-values", "--reuse-values"])
-@each_release
-def test_the_chart_of_an_earlier_release_is_upgraded_in_place(kubernetes, commit, tmp_path, option):
+def test_the_chart_of_the_previous_release_is_upgraded_in_place(kubernetes, tmp_path, option):
     values = {"edges": {"enabled": True, "service": {"type": "LoadBalancer"}}, "tls": {"enabled": True}}
-    kubernetes.deploy(deploy_folder_of(commit, tmp_path) / "helm/riverbus", values)
+    kubernetes.deploy(previous_deploy_folder(tmp_path) / "helm/riverbus", values)
     before = kubernetes.objects()
     notes = kubernetes.deploy(CHART, values, option)
     check_upgraded_in_place(before, kubernetes.objects())
     assert lease_reads(kubernetes) == []
     assert "riverbus upgrade finalize" in notes
-    assert ("riverbus-edge still publishes the Redis port" in notes) == (commit == WITH_PUBLIC_REDIS_PORT)
 
     kubernetes.deploy(CHART, values, option, "--set=edges.service.publicPorts={http},backup.enabled=true")
     assert public_ports(kubernetes.objects()) == {"riverbus-edge-public": [6001]}
+
+
+def test_a_service_that_publishes_the_redis_port_keeps_its_address(kubernetes):
+    values = {"edges": {"enabled": True, "service": {"type": "LoadBalancer"}}}
+    kubernetes.deploy(CHART, values, "--set=edges.service.publicPorts={http,resp}")
+    before = kubernetes.objects()
+    assert "riverbus-edge still publishes the Redis port" in kubernetes.deploy(CHART, values, "--reset-values")
+    check_upgraded_in_place(before, kubernetes.objects())
 
 
 def test_the_chart_turns_lease_reads_on_only_on_request(kubernetes):

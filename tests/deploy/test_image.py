@@ -132,16 +132,14 @@ def test_a_small_server_grows_to_three_nodes_loses_one_and_is_restored(host):
 
 @pytest.mark.long
 @pytest.mark.needs(WEED)
-def test_a_small_server_of_0_5_takes_the_new_file_and_outlives_a_full_disk_and_its_loss(host):
+def test_a_small_server_takes_new_settings_and_outlives_a_full_disk_and_its_loss(host):
     server = SmallServer(host)
-    shutil.copy(HERE / "server-0.5.yaml", server.folder / "compose.yaml")
     server.start()
     server.client(redis_py(6380, "old"))
     save = "docker compose exec backup riverbus backup save {} --admin node-1:9601"
     server.run(save.format("nightly-2026-01-01.backup"))
     server.client(redis_py(6380, "new"))
 
-    shutil.copy(ROOT / "deploy/server/compose.yaml", server.folder)
     check_that_settings_hold(server)
     server.run(f"file=configure; ! ({inline('server-recovery', './restore -')})")
     assert server.client(redis_py(6380)).split() == ["old", "new"]

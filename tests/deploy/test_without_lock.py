@@ -15,7 +15,6 @@ from tests.deploy import wheels
 from tests.deploy.test_packages import output
 from tests.docs.guides import ROOT, fenced
 from tests.kit import processes
-from tools.surface import stored
 
 pytestmark = pytest.mark.full
 
@@ -46,9 +45,10 @@ def _installed(python, monkeypatch):
 @pytest.mark.usefixtures("_installed")
 def test_every_command_keeps_its_flags_variables_and_help_and_erase_reads_the_url(python, tmp_path, monkeypatch):
     helps = json.loads(output(python, "-c", HELP, *COMMANDS))
-    promised = [re.fullmatch(r"cli riverbus ([a-z ]+) \$?(-\S+|[A-Z_]+)(?: VALUE)?", line) for line in stored()]
-    wanted = [found.groups() for found in promised if found]
-    wanted += [(name, each.help) for name, command in COMMANDS.items() for each in command.params if each.help]
+    options = [(name, each) for name, command in COMMANDS.items() for each in command.params]
+    wanted = [(name, flag) for name, each in options for flag in each.opts if flag.startswith("-")]
+    wanted += [(name, variable) for name, each in options for variable in re.findall(r"[A-Z_]{2,}", str(each.envvar))]
+    wanted += [(name, each.help) for name, each in options if each.help]
     assert ("erase", "RIVERBUS_URL") in wanted
     # This comes first, because a command that has lost its variable would go to the default address.
     assert [(name, text) for name, text in wanted if text not in helps[name]] == []

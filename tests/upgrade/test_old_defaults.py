@@ -1,4 +1,4 @@
-"""What operators of earlier releases rely on, beyond the names in surface.txt."""
+"""What operators of earlier releases rely on, beyond the names in the manual."""
 
 import os
 

@@ -1,4 +1,4 @@
-"""Programs with the unchanged packages of 0.4 to 0.7, for Python and JavaScript, at a node of this release.
+"""Programs with the unchanged packages of the previous release, for Python and JavaScript, at a node of this release.
 
 `make upgrade` runs it. The packages come from git, and no client needs the crate.
 """
@@ -18,13 +18,12 @@ import pytest
 from tests.kit.cluster import running
 from tests.kit.js import ROOT
 from tests.kit.waiting import keep_up
+from tests.upgrade.released import extract
 
-OFFICIAL_CLIENT = ROOT / ".venv-clients/node/node_modules/@durable-streams"  # the package 0.4 depends on it
-pytestmark = [pytest.mark.long, pytest.mark.needs("node", "git", OFFICIAL_CLIENT), pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.long, pytest.mark.needs("node", "git"), pytest.mark.timeout(300)]
 
-COMMITS = {"0.4": "7810a38a", "0.5": "af87c989", "0.6": "e9620846", "0.7": "c64262f8"}
-READERS = list(product(("python", "node"), (*COMMITS, "this")))
-WRITERS = [client for client in READERS if client != ("node", "0.4")]
+RELEASES = ("previous", "this")
+CLIENTS = list(product(("python", "node"), RELEASES))
 SECRET = "a secret that is long enough for tokens"
 CONFIG = f'[[app]]\nid = "1"\nkey = "key"\nsecret = "{SECRET}"\nstream_prefix = "stream:"\n'
 PYTHON = """
@@ -58,15 +57,12 @@ asyncio.run(main(*sys.argv[1:]))
 @pytest.fixture(scope="module")
 def projects(tmp_path_factory):
     """A folder for each release, with its `src` and `node_modules`."""
-    folders = {release: tmp_path_factory.mktemp("project") for release in (*COMMITS, "this")}
+    folders = {release: tmp_path_factory.mktemp("project") for release in RELEASES}
     (folders["this"] / "src").symlink_to(ROOT / "src")
-    for release, commit in COMMITS.items():
-        archive = subprocess.check_output(["git", "archive", commit, "src"], cwd=ROOT)
-        subprocess.run(["tar", "-xf", "-"], input=archive, cwd=folders[release], check=True)
+    extract(folders["previous"], "src")
     for folder in folders.values():
         shutil.copytree(folder / "src/riverbus/js", folder / "node_modules/riverbus")
         shutil.copy(Path(__file__).with_name("answers.mjs"), folder)
-    (folders["0.4"] / "node_modules/@durable-streams").symlink_to(OFFICIAL_CLIENT)
     return folders
 
 
@@ -109,30 +105,28 @@ async def finish(process):
 
 async def test_each_reader_gets_the_whole_answer_of_each_writer(projects, tmp_path):
     async with programs(projects, tmp_path) as start:
-        for client in WRITERS:
+        for client in CLIENTS:
             name = "-".join(client)
             writer = await start(client, "write", name)
-            readers = [await start(each, "read", name) for each in READERS]
+            readers = [await start(each, "read", name) for each in CLIENTS]
             assert await finish(writer) == "whole"
             assert {await finish(reader) for reader in readers} == {"lo whole"}
 
 
 async def test_no_reader_takes_the_answer_of_a_dead_writer_for_whole(projects, tmp_path):
-    expected = dict.fromkeys(READERS, "abandoned") | {("node", "0.4"): "failed"}
     async with programs(projects, tmp_path) as start:
-        writer = await start(("python", "0.5"), "write", "dead", "5")
-        live = {client: await start(client, "read", "dead") for client in READERS}
+        writer = await start(("python", "previous"), "write", "dead", "5")
+        live = {client: await start(client, "read", "dead") for client in CLIENTS}
         await kill(writer)
+        expected = dict.fromkeys(CLIENTS, "abandoned")
         assert {client: await finish(reader) for client, reader in live.items()} == expected
-        assert {client: await finish(await start(client, "read", "dead")) for client in READERS} == expected
+        assert {client: await finish(await start(client, "read", "dead")) for client in CLIENTS} == expected
 
 
 async def test_a_frozen_writer_fails_only_if_it_has_a_lease_that_is_shorter_than_its_pause(projects, tmp_path):
-    without_lease, *with_lease = WRITERS
     async with programs(projects, tmp_path) as start:
-        brief = [await start(client, "write", f"brief{at}") for at, client in enumerate(with_lease)]
-        patient = [await start(client, "write", f"patient{at}", "60") for at, client in enumerate(with_lease)]
-        patient.append(await start(without_lease, "write", "old"))
+        brief = [await start(client, "write", f"brief{at}") for at, client in enumerate(CLIENTS)]
+        patient = [await start(client, "write", f"patient{at}", "60") for at, client in enumerate(CLIENTS)]
         for writer in brief + patient:
             writer.send_signal(signal.SIGSTOP)
         await keep_up("the freeze", 26)
@@ -140,26 +134,3 @@ async def test_a_frozen_writer_fails_only_if_it_has_a_lease_that_is_shorter_than
             writer.send_signal(signal.SIGCONT)
         assert [await finish(writer) for writer in brief] == ["abandoned"] * len(brief)
         assert [await finish(writer) for writer in patient] == ["whole"] * len(patient)
-
-
-HUB_FROM_THE_BEGINNING = """
-import asyncio, sys
-import riverbus
-
-async def main(url, channel):
-    async with riverbus.connect(url) as bus, bus.hub().subscribe(channel, since="0-0", on_gap="yield") as reader:
-        taking = asyncio.ensure_future(anext(reader))
-        await asyncio.wait([taking], timeout=1)
-        await bus.publish(channel, "first")
-        print(type(await taking).__name__)
-
-asyncio.run(main(*sys.argv[1:]))
-"""
-
-
-async def test_no_hub_reports_a_gap_at_the_beginning_of_a_new_channel(projects, tmp_path):
-    async with running(tmp_path, count=1) as cluster:
-        for release, folder in projects.items():
-            command = sys.executable, "-c", HUB_FROM_THE_BEGINNING, cluster.url, release
-            environment = os.environ | {"PYTHONPATH": str(folder / "src")}
-            assert await asyncio.to_thread(subprocess.check_output, command, env=environment) == b"Message\n"

@@ -31,7 +31,7 @@ $(OLD_RELEASE): | $(VENV)/.python
 	@touch $@
 
 # Tests a rolling upgrade and a rollback, and runs each release's command line against the other release's nodes.
-# It also runs the Python and JavaScript clients of 0.4 to 0.7, which it takes from git.
+# It also runs the previous release's clients and the programs of its manual, and opens the data of older releases.
 upgrade: setup clients $(OLD_RELEASE)  ## Build the previous release, and test a rolling upgrade from it
 	$(PYTEST) -m long -s tests/upgrade
 
