@@ -15,7 +15,7 @@ from tests.core.pusher.browser import Browser, edge_of, say
 def node():
     node = filled()
     node.cool()
-    node.registry.warming = WritePrefetcher(node.local, node.storage.reads)
+    node.registry.prefetcher = WritePrefetcher(node.local, node.storage.reads)
     node.is_disk_stuck = True
     yield node
     assert node.storage.volume.blocking_reads == 0

@@ -123,9 +123,9 @@ def pages_hear_before_the_log() -> Iterator[None]:
     """A page's event is passed on at once, and its webhook may die with the node."""
     add = ClientWebhookEvents.add
 
-    def hasty(sightings: ClientWebhookEvents, hook: Hook, told: Any) -> bool:
+    def hasty(client_webhook_events: ClientWebhookEvents, hook: Hook, told: Any) -> bool:
         told(True)
-        return add(sightings, hook, lambda is_known: None)
+        return add(client_webhook_events, hook, lambda is_known: None)
 
     with patch.object(ClientWebhookEvents, "add", hasty):
         yield

@@ -193,7 +193,7 @@ class Engine(CoreBase):
             self._full_leader.pauses_writes,
             touch,
         )
-        self.intake = ForwardedWrites(self.shards, self.turns, self.disk)
+        self.forwarded_writes = ForwardedWrites(self.shards, self.turns, self.disk)
         # `CoreBase.submit` uses these attributes.
         self.routes = [shard.route for shard in self.shards]
         self._replicas = [shard.replica for shard in self.shards]
@@ -271,8 +271,8 @@ class Engine(CoreBase):
         is_well = self.membership.regrouping.is_caught_up and not self.disk.is_hanging
         self.maintenance.on_tick(is_well, self.membership.level_gate.is_open, self.fitness.sends_away)
         self._full_leader.on_tick()
-        if self.intake.paused:
-            self.intake.resume()
+        if self.forwarded_writes.paused:
+            self.forwarded_writes.resume()
         self.idle_streams.on_tick(now)
         self.membership.on_tick(now, flushed, completed)
         self.host.on_tick()

@@ -88,7 +88,7 @@ class TurnDriver(ABC):
             core.begin_turn(max(now, self._woken_at), wall_us // 1000, wall_us % 1000)
             frozen_s, self._turn_at = now - self._turn_at, now
             # Without other nodes, no client can have resent its commands elsewhere.
-            is_replaceable = frozen_s >= limits.FROZEN_S and core.registry.everywhere.peer_nodes()
+            is_replaceable = frozen_s >= limits.FROZEN_S and core.registry.cluster_broadcast.peer_nodes()
             if is_replaceable and (count := clients.abort_abandoned()):
                 log.warning("dropped the input of clients that left during a pause", clients=count)
 

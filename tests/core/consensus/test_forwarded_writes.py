@@ -27,7 +27,9 @@ def test_numbers(sent, taken):
     subscriber = home.connect()
     subscriber.do("SUBSCRIBE a")
     for word in sent.split():
-        assert home.engine.intake.take(None, _forward(home, int(word.rstrip("*")), word.endswith("*"))) is None
+        assert (
+            home.engine.forwarded_writes.take(None, _forward(home, int(word.rstrip("*")), word.endswith("*"))) is None
+        )
     home.settle()
     assert subscriber.messages() == taken.encode().split()
 
@@ -35,7 +37,7 @@ def test_numbers(sent, taken):
 def test_a_batch_for_another_term_is_not_refused_because_a_copy_may_be_in_the_log():
     home = Home()
     forward = _forward(home, 1, True)
-    assert home.engine.intake.take(None, forward._replace(term=forward.term - 1)) is None
+    assert home.engine.forwarded_writes.take(None, forward._replace(term=forward.term - 1)) is None
     assert home.connect().do("BUS.LEN a") == 0
 
 
@@ -50,14 +52,14 @@ class Leader:
     def __init__(self):
         self.replica = Mock(is_leader=True, term=7, applied_index=5)
         self.disk = Mock(is_full=False, is_refusing=False)
-        self.intake = ForwardedWrites([Mock(replica=self.replica)] * 2, Mock(), self.disk)
+        self.forwarded_writes = ForwardedWrites([Mock(replica=self.replica)] * 2, Mock(), self.disk)
 
     def accepts(self, seq, is_first=False, term=7, shard=0, origin=77):
         """Forwards a batch, and returns True if the batch was submitted to the replica."""
         self.replica.submit.reset_mock()
         batch = encode_batch(origin, seq, [])
         forward = CheckedForward(shard, term, batch_number_of(0, seq, is_first), UNCHECKED, batch)
-        assert self.intake.take(2, forward) is None
+        assert self.forwarded_writes.take(2, forward) is None
         return self.replica.submit.called
 
 
@@ -68,7 +70,7 @@ def test_only_the_leader_of_the_addressed_term_accepts_a_batch_even_after_a_paus
     assert not leader.accepts(1)
     leader.disk.is_full = False
     leader.replica.is_leader, leader.replica.term = is_leader, term
-    leader.intake.resume()
+    leader.forwarded_writes.resume()
     leader.replica.submit.assert_not_called()
     assert not leader.accepts(2)
 
@@ -79,7 +81,7 @@ def test_no_batch_overtakes_a_paused_batch():
     assert not leader.accepts(1)
     leader.disk.is_full = False
     assert not leader.accepts(2)
-    leader.intake.resume()
+    leader.forwarded_writes.resume()
     assert [call.args[1] for call in leader.replica.submit.mock_calls] == [batch_number_of(0, n, False) for n in (1, 2)]
 
 
@@ -115,6 +117,8 @@ def test_a_full_table_of_senders_keeps_the_most_recently_active_senders(monkeypa
 
 def test_a_batch_from_before_a_change_to_the_users_is_rejected_and_blocks_later_batches():
     leader = Leader()
-    stale = CheckedForward(0, 7, batch_number_of(0, 1, True), leader.intake.users_changed - 1, encode_batch(77, 1, []))
-    assert type(leader.intake.take(2, stale)) is StaleRights
+    stale = CheckedForward(
+        0, 7, batch_number_of(0, 1, True), leader.forwarded_writes.users_changed - 1, encode_batch(77, 1, [])
+    )
+    assert type(leader.forwarded_writes.take(2, stale)) is StaleRights
     assert not leader.accepts(2)

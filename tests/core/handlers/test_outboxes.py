@@ -160,7 +160,7 @@ def test_a_new_outbox_publishes_while_keys_fill_the_memory(no_reserves):
 
 def test_channels_on_disk_are_fetched_before_a_batch_needs_them():
     node = ColdNode()
-    node.registry.warming = WritePrefetcher(node.local, node.storage.reads)
+    node.registry.prefetcher = WritePrefetcher(node.local, node.storage.reads)
     client, rows = user_with(node, "&* +@pubsub"), " ".join(f"{n} news{n} x" for n in range(200))
     ask(client, batch(1, rows))
     node.cool()

@@ -110,7 +110,7 @@ def test_a_parked_read_keeps_its_place_and_needs_no_turns(node, client):
 
 
 def test_pipelined_reads_share_a_fetch(node, client):
-    node.registry.warming = WritePrefetcher(node.local, node.storage.reads)
+    node.registry.prefetcher = WritePrefetcher(node.local, node.storage.reads)
     assert client.do(*commands(*(f"EXISTS {name}" for name in MANY))) == [1] * len(MANY)
     assert node.fetched <= 2 * (1 + len(MANY) // limits.SESSION_READS_PENDING_MAX)
 

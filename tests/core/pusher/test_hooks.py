@@ -404,7 +404,7 @@ def test_a_long_queue_is_read_and_handed_over_in_steps_and_keeps_its_order(node:
 
 def test_the_rate_of_hooks_has_a_reserve_for_other_apps(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "HOOKS_SEEN_PER_SECOND", 10)
-    add = edge_of(node, APP).sightings.add
+    add = edge_of(node, APP).client_webhook_events.add
     hooks = Hook("client_event", b"1:room"), Hook("client_event", b"2:room")
     assert [sum(add(hook, lambda _: None) for _ in range(20)) for hook in hooks] == [10, 2]
 

@@ -77,7 +77,7 @@ class HomeNode(Protocol):
     members: Members
     shards: list[Shard]
     turns: ShardTurns
-    intake: ForwardedWrites
+    forwarded_writes: ForwardedWrites
     questions: Questions
 
     def is_unfit(self) -> bool: ...
@@ -197,7 +197,7 @@ class Feeds:
         batch_number = batch_number_of(feed.number, seq, submit.is_first)
         forward = CheckedForward(submit.shard, submit.term, batch_number, submit.users_index, submit.batch)
         if replica.is_leader:
-            if (refusal := self._node.intake.take(None, forward)) is not None:
+            if (refusal := self._node.forwarded_writes.take(None, forward)) is not None:
                 self.on_rejected(submit.shard, forward.seq, refusal.code, refusal.reason)
             return
         is_leader_in_reach = submit.term == self._led_term(replica)

@@ -47,11 +47,13 @@ _SLOW_MAX = 512  # entries for SLOWLOG in one report, of up to 5 kB each
 class GatewayRegistry(Registry):
     session_type = GatewaySession
 
-    def __init__(self, backend: Backend, reads: ColdReads, origin: int, home: HomeLink, warming: WritePrefetch) -> None:
+    def __init__(
+        self, backend: Backend, reads: ColdReads, origin: int, home: HomeLink, prefetcher: WritePrefetch
+    ) -> None:
         handlers = {kind: handler if kind in OWN_COMMANDS else _not_here for kind, handler in HANDLERS.items()}
         handlers |= dict.fromkeys(KEY_WRITES, _write) | {XRead: cast(Handler, xread)}
         direct = [*OWN_COMMANDS, *KEY_WRITES, XRead]
-        super().__init__(backend, handlers, None, reads, origin, direct=direct, warming=warming)
+        super().__init__(backend, handlers, None, reads, origin, direct=direct, prefetcher=prefetcher)
         self.home = home
         self.tails = Tails(self, home)
         home.watch_for(self.fanout)

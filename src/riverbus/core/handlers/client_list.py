@@ -92,9 +92,11 @@ def add_reports(registry: Registry) -> None:
 
 def add_jobs(registry: Registry) -> None:
     """Lets a node answer the other nodes' questions for CLIENT LIST, KILL and UNBLOCK."""
-    registry.everywhere.add(_NODE_LIST, lambda given: _list_at_node(registry, from_given(given, _Listing)))
-    registry.everywhere.add(_NODE_KILL, lambda given: _kill_at_node(registry, from_given(given, _Killing)))
-    registry.everywhere.add(_NODE_UNBLOCK, lambda given: _unblock_at_node(registry, from_given(given, _Unblocking)))
+    registry.cluster_broadcast.add(_NODE_LIST, lambda given: _list_at_node(registry, from_given(given, _Listing)))
+    registry.cluster_broadcast.add(_NODE_KILL, lambda given: _kill_at_node(registry, from_given(given, _Killing)))
+    registry.cluster_broadcast.add(
+        _NODE_UNBLOCK, lambda given: _unblock_at_node(registry, from_given(given, _Unblocking))
+    )
 
 
 def _representatives(registry: Registry, asker: int) -> tuple[list[Session], set[int]]:
@@ -125,7 +127,7 @@ def _settle(
     `nodes` have answered. If one has the client now, its edge may have come there after the job. So `repeat` does the
     job again, here and at the given peers. Its 0 holds only if the client is at the same node before and after.
     """
-    peers = [each for each in session.registry.everywhere.peer_nodes() if each in nodes]
+    peers = [each for each in session.registry.cluster_broadcast.peer_nodes() if each in nodes]
     homes, is_gone = yield from _locate(session, id_, peers)
     if is_gone:
         return 0
@@ -174,7 +176,7 @@ def _all_lines(registry: Registry, listing: _Listing, own: Task[_Pages]) -> Task
     """Returns the lines of the cluster's clients by id. `own` makes this node's first pages."""
     lines: dict[int, bytes] = {}
     size = 0
-    pages = yield from _ask_for_pages(registry, listing, own, registry.everywhere.peer_nodes())
+    pages = yield from _ask_for_pages(registry, listing, own, registry.cluster_broadcast.peer_nodes())
     while pages and size <= limits.OUTBOX_REPLIES_BYTES_MAX:  # a longer reply is refused
         node, origin, page = pages.pop(0)
         lines |= page.lines
@@ -193,7 +195,7 @@ def _ask_for_pages(
     registry: Registry, listing: _Listing, own: Task[_Pages] | None, peers: Sequence[int]
 ) -> Task[list[tuple[int, int, _Lines]]]:
     """Returns the pages that the nodes answer with, each after its node and origin."""
-    answers, _ = yield from registry.everywhere.run(_NODE_LIST, as_given(listing), _Pages, own, peers)
+    answers, _ = yield from registry.cluster_broadcast.run(_NODE_LIST, as_given(listing), _Pages, own, peers)
     return [(node, origin, page) for node, pages in answers.items() for origin, page in pages.items()]
 
 
@@ -271,7 +273,7 @@ def _kill_everywhere(session: Session, killing: _Killing, own: Task[_Killed]) ->
     registry, command = session.registry, killing.command
     is_decided_here = _is_decided_here(registry, command.id)
     peers = () if is_decided_here and command.user is None else None  # a user is unknown only if all nodes lack it
-    gathered = yield from registry.everywhere.run(_NODE_KILL, as_given(killing), _Killed, own, peers)
+    gathered = yield from registry.cluster_broadcast.run(_NODE_KILL, as_given(killing), _Killed, own, peers)
     answers, unreached = gathered
     for node, answer in answers.items():
         if answer.may_be_behind:
@@ -297,7 +299,7 @@ def _kill_everywhere(session: Session, killing: _Killing, own: Task[_Killed]) ->
 
 def _kill_again(registry: Registry, killing: _Killing, peers: Sequence[int]) -> Task[int]:
     own = _kill_at_node(registry, killing)
-    answers, _ = yield from registry.everywhere.run(_NODE_KILL, as_given(killing), _Killed, own, peers)
+    answers, _ = yield from registry.cluster_broadcast.run(_NODE_KILL, as_given(killing), _Killed, own, peers)
     return sum(each.count for each in answers.values())
 
 
@@ -323,7 +325,7 @@ def _no_such_user(command: ClientKill) -> ErrorReply:
 
 def _kill_at_node(registry: Registry, killing: _Killing) -> Task[_Killed]:
     """Returns a task that closes the matching clients of this node and its gateways, except for the killer."""
-    if killing.command.user is not None and registry.everywhere.peer_nodes():
+    if killing.command.user is not None and registry.cluster_broadcast.peer_nodes():
         return _kill_when_current(registry, killing)
     return _kill_present(registry, killing)
 
@@ -397,7 +399,7 @@ def client_unblock(session: Session, command: ClientUnblock) -> Reply:
 def _unblock_everywhere(session: Session, unblocking: _Unblocking) -> Steps:
     registry, id_ = session.registry, unblocking.command.id
     own = _unblock_at_node(registry, unblocking)
-    answers, unreached = yield from registry.everywhere.run(_NODE_UNBLOCK, as_given(unblocking), int, own)
+    answers, unreached = yield from registry.cluster_broadcast.run(_NODE_UNBLOCK, as_given(unblocking), int, own)
     if any(answers.values()):
         return 1
     if not unreached:
@@ -408,7 +410,7 @@ def _unblock_everywhere(session: Session, unblocking: _Unblocking) -> Steps:
 
 def _unblock_again(registry: Registry, unblocking: _Unblocking, peers: Sequence[int]) -> Task[int]:
     own = _unblock_at_node(registry, unblocking)
-    answers, _ = yield from registry.everywhere.run(_NODE_UNBLOCK, as_given(unblocking), int, own, peers)
+    answers, _ = yield from registry.cluster_broadcast.run(_NODE_UNBLOCK, as_given(unblocking), int, own, peers)
     return int(any(answers.values()))
 
 

@@ -167,7 +167,7 @@ def after_reports(session: Session, produce: Produce) -> Reply:
 def by_inquiring(session: Session, steps: Steps, *, is_alone: bool = False) -> Reply:
     """Answers the present command with the result of the task `steps`, which may ask gateways and other nodes."""
     registry = session.registry
-    if not registry.gateways.linked and not registry.everywhere.peer_nodes():
+    if not registry.gateways.linked and not registry.cluster_broadcast.peer_nodes():
         session.pipeline.answer_with(expect(session, is_alone=is_alone), lambda: steps)
         return NOTHING
     answer = answer_later(session, is_alone=True)

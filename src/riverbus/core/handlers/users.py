@@ -254,7 +254,7 @@ def _write_and_confirm(session: Session, change: Command, is_harmless: Callable[
 
 def _is_only_process(registry: Registry) -> bool:
     gateways = registry.gateways
-    return not (registry.everywhere.peer_nodes() or gateways.linked or gateways.lease_requests)
+    return not (registry.cluster_broadcast.peer_nodes() or gateways.linked or gateways.lease_requests)
 
 
 def _of_configuration(name: str) -> ErrorReply:

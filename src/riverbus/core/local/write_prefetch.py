@@ -146,8 +146,8 @@ class WritePrefetcher:
 
 def warm(registry: Registry, uses: list[Use]) -> Task[None]:
     """Waits until the names are in memory, with what their commands will read. Raises DiskStuck."""
-    if isinstance(registry.warming, WritePrefetcher):
-        yield from registry.warming.fetching(uses)
+    if isinstance(registry.prefetcher, WritePrefetcher):
+        yield from registry.prefetcher.fetching(uses)
 
 
 def _names(some: Sequence[Command]) -> list[Use]:

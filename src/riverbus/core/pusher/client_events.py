@@ -39,7 +39,9 @@ from riverbus.messages.refusals import Cause, Reason
 _RETRY_S = 0.2
 
 
-def pass_on(sightings: ClientWebhookEvents, presence: Presence, session: WebSession, said: ClientEvent) -> None:
+def pass_on(
+    client_webhook_events: ClientWebhookEvents, presence: Presence, session: WebSession, said: ClientEvent
+) -> None:
     """Publishes a client event to the others in its channel, or refuses it. Its hook, if wanted, is logged first."""
     if (reason := _refusal(session, said)) is not None:
         _refuse(session, said, reason)
@@ -68,7 +70,7 @@ def pass_on(sightings: ClientWebhookEvents, presence: Presence, session: WebSess
             done(NotAccepted("the log did not take its hook"))
             _refuse(session, said, Cause.CLIENT_EVENT_NOT_STORED(event=said.event))
 
-    if not sightings.add(Hook("client_event", channel, msgspec.json.encode(about)), on_logged):
+    if not client_webhook_events.add(Hook("client_event", channel, msgspec.json.encode(about)), on_logged):
         session.counters.drop(CLIENT_EVENTS_FAST, session.label)
         _refuse(session, said, Cause.WEBHOOKS_BUSY())
 
@@ -104,7 +106,7 @@ def _refusal(session: WebSession, said: ClientEvent) -> Reason | None:
     return None
 
 
-class _Sighting(NamedTuple):
+class _PendingHook(NamedTuple):
     hook: Hook
     on_logged: Callable[[bool], None]
     at: float
@@ -124,8 +126,8 @@ class ClientWebhookEvents:
         self._backend = backend
         self._counters = counters
         self._origin = origin
-        self._gathered: defaultdict[int, deque[_Sighting]] = defaultdict(deque)  # by shard
-        self._writing: dict[int, tuple[int, list[_Sighting]]] = {}  # by shard: the write's number and its hooks
+        self._gathered: defaultdict[int, deque[_PendingHook]] = defaultdict(deque)  # by shard
+        self._writing: dict[int, tuple[int, list[_PendingHook]]] = {}  # by shard: the write's number and its hooks
         self._sequence = 0
         self._second_began = -inf
         self._spent = Shares()  # the KiB of hooks in that second
@@ -147,7 +149,7 @@ class ClientWebhookEvents:
             return False
         self._spent.add(app, 1 + len(hook.more) // limits.KIB)
         shard = self._backend.shard_of(hook.channel)
-        self._gathered[shard].append(_Sighting(hook, on_logged, now))
+        self._gathered[shard].append(_PendingHook(hook, on_logged, now))
         if shard not in self._writing:
             self._begin(shard)
         return True
@@ -188,7 +190,7 @@ class ClientWebhookEvents:
     def _begin(self, shard: int) -> None:
         """Starts a write of as many of the shard's gathered hooks as fit."""
         gathered, size = self._gathered[shard], 0
-        some: list[_Sighting] = []
+        some: list[_PendingHook] = []
         while gathered and len(some) < limits.TABLE_ROWS_PER_STEP and size < limits.ENTRY_BYTES_TARGET // 2:
             some.append(gathered.popleft())
             size += len(some[-1].hook.more)

@@ -100,7 +100,7 @@ class PusherService:
         registry.access_lease.on_expired.append(self._on_lease_expired)
         self.debug = DebugLog(registry, origin, lambda app_id: self.by_id.get(app_id))
         self.hooks = Hooks(registry, self.catch_up, self.debug)
-        self.sightings = ClientWebhookEvents(registry.backend, registry.counters, origin)
+        self.client_webhook_events = ClientWebhookEvents(registry.backend, registry.counters, origin)
         self.presence = Presence(registry, origin)
         self.users = SignedIn(self.presence, registry)
         self.counts = SubscriberCounts(registry)
@@ -127,7 +127,7 @@ class PusherService:
             Quit: partial(subscribing.quit_, self.presence),
             SignIn: self.users.sign_in,
             Renew: grants.renew,
-            ClientEvent: partial(client_events.pass_on, self.sightings, self.presence),
+            ClientEvent: partial(client_events.pass_on, self.client_webhook_events, self.presence),
             Ping: WebSession.on_ping,
             Pong: lambda session, _: session.on_pong(),
             Malformed: lambda session, said: session.fail(failure_of(Cause.MESSAGE_INVALID(problem=said.reason))),
@@ -379,7 +379,7 @@ class PusherService:
 
     def on_cache_miss(self, session: WebSession, channel: bytes) -> None:
         """Notifies the client, and the webhooks that want it, that a cache channel has no event."""
-        self.sightings.on_cache_miss(session, channel)
+        self.client_webhook_events.on_cache_miss(session, channel)
 
     # --- withdrawals of access ----------------------------------------------------------------------------------------
 

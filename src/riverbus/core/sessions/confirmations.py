@@ -80,14 +80,14 @@ class Confirmations:
         self,
         node: Delivery,
         ask_node: Callable[[bytes, Callable[[list[bytes]], None]], None],
-        everywhere: ClusterBroadcast,
+        broadcast: ClusterBroadcast,
         gateways: Gateways,
         access_lease: AccessLease,
         others: OtherNodes,
     ) -> None:
         self._node = node
         self._ask_node = ask_node
-        self._everywhere = everywhere
+        self._broadcast = broadcast
         self._gateways = gateways
         self._access_lease = access_lease
         self._stopped: set[int] = set()  # the peers that have given up their leases, until they link again
@@ -98,7 +98,7 @@ class Confirmations:
         # A node sets this to `LogBatches.persist_commit_indexes`.
         self.persist_commit_indexes: Callable[[Callable[[bool], None]], None] = lambda done: done(True)
         node.reports.add(_IN_CLUSTER, self._answer_for_cluster)
-        everywhere.add(_AT_NODE, self._answer_for_node)
+        broadcast.add(_AT_NODE, self._answer_for_node)
         node.reports.add(_AT_GATEWAY, self._answer_for_process)
         node.reports.add(_STOPPED, self._on_stopped)
 
@@ -158,7 +158,7 @@ class Confirmations:
 
     def _answer_for_cluster(self, given: Given) -> Task[_Confirmation]:
         own = self._answer_for_node(given)
-        answers, unreached = yield from self._everywhere.run(_AT_NODE, given, _Confirmation, own)
+        answers, unreached = yield from self._broadcast.run(_AT_NODE, given, _Confirmation, own)
         found = _Confirmation(has_tokens=False, unconfirmed=unreached)
         leases: dict[int, float] = {}
         for node, answer in answers.items():

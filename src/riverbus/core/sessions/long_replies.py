@@ -76,7 +76,7 @@ class ReplyHost(Protocol):
     client_memory: ClientMemory
 
     @property
-    def warming(self) -> KeyFetcher | None: ...
+    def prefetcher(self) -> KeyFetcher | None: ...
 
 
 class ReplyRoom(Protocol):
@@ -164,7 +164,7 @@ class LongReplies:
             self._timer.cancel()
 
     def _enqueue(self, slot: int, task: Task[None], read: Command | None) -> None:
-        if read is not None and self._host.warming is not None:
+        if read is not None and self._host.prefetcher is not None:
             self._unfetched += touched_by(read)[: limits.COLD_KEYS_AHEAD_MAX - len(self._unfetched)]
         begun = 1 if self.tasks and _has_begun(self.tasks[0][1]) else 0
         insort(self.tasks, (slot, task), begun, key=itemgetter(0))
@@ -179,8 +179,8 @@ class LongReplies:
         Else each miss would take a turn of its own.
         """
         keys, self._unfetched = self._unfetched, []
-        if len(keys) > 1 and (warming := self._host.warming) is not None:
-            warming.then([(key, None) for key in keys], self._on_fetched, lambda _: self._on_fetched())
+        if len(keys) > 1 and (prefetcher := self._host.prefetcher) is not None:
+            prefetcher.then([(key, None) for key in keys], self._on_fetched, lambda _: self._on_fetched())
         else:
             self._is_parked = False
             self._session.want_turn()

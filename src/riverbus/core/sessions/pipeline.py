@@ -110,11 +110,11 @@ class Pipeline:
         "_long",
         "_own_ways",
         "_pending",
+        "_prefetch",
         "_queue",
         "_rights",
         "_session",
         "_waiting",
-        "_warming",
         "backlog",
         "command_name",
         "execution",
@@ -135,7 +135,7 @@ class Pipeline:
         self._claims = session.registry.blocked.claims.newest
         self._deferred: DeferredRead | None = None
         self._barrier: MessageBarrier | None = None  # for the commands that have arrived so far
-        self._warming: Task[None] | None = None  # the task that prefetches the next command's data from disk
+        self._prefetch: Task[None] | None = None  # the task that prefetches the next command's data from disk
         self.backlog: deque[Command] = deque()
         self._backlog_bytes = 0
         self._queue = session.registry.queue
@@ -269,12 +269,12 @@ class Pipeline:
 
         is_restricted = self._rights is not None
         may_need_data = is_restricted or facts.is_plain is not True
-        if is_restricted and self._warming is None:
-            self._warming = self._search_for_rights(asked)
-        if may_need_data and self._warming is None and registry.warming is not None:
-            self._warming = registry.warming.for_command(session, asked, behind, at)
+        if is_restricted and self._prefetch is None:
+            self._prefetch = self._search_for_rights(asked)
+        if may_need_data and self._prefetch is None and registry.prefetcher is not None:
+            self._prefetch = registry.prefetcher.for_command(session, asked, behind, at)
         try:
-            if self._warming is not None and self._waits_for_fetch(self._warming):
+            if self._prefetch is not None and self._waits_for_fetch(self._prefetch):
                 return 0
         except DiskStuck:
             self._refuse_as_stuck(asked)
@@ -352,15 +352,15 @@ class Pipeline:
             return None
 
         def prefetch() -> Task[None] | None:
-            return None if registry.warming is None else registry.warming.for_command(session, asked, (), 0)
+            return None if registry.prefetcher is None else registry.prefetcher.for_command(session, asked, (), 0)
 
         return stored_rights.preparing(session, command, prefetch)
 
-    def _waits_for_fetch(self, warming: Task[None]) -> bool:
+    def _waits_for_fetch(self, prefetch: Task[None]) -> bool:
         """Advances the prefetch of the next command's data. Returns True while it is unfinished. Raises DiskStuck."""
-        if next(warming, None) is not None:
+        if next(prefetch, None) is not None:
             return True
-        self._warming = None
+        self._prefetch = None
         return False
 
     def _waits_for_earlier(self, facts: Facts, command: Command) -> bool:
@@ -510,7 +510,7 @@ class Pipeline:
 
     def _refuse_as_stuck(self, command: Command) -> None:
         """Rejects a command because the disk read for its data is stuck."""
-        self._warming = None
+        self._prefetch = None
         self.command_name = ""
         _answer_by_mode(self, refuse(self._session, command, STUCK_REPLY))
 
@@ -674,7 +674,7 @@ class Pipeline:
 
     def release(self) -> None:
         """Breaks the pipeline's reference cycles, such as that from an unanswered command back to its owner."""
-        del self.owner, self._exclusive, self._deferred, self._barrier, self._warming, self._long
+        del self.owner, self._exclusive, self._deferred, self._barrier, self._prefetch, self._long
 
     # --- replies ----------------------------------------------------------------------------------------------------
 

@@ -127,7 +127,7 @@ class Registry(Delivery):
         direct: Iterable[type] | None = None,
         batched: Mapping[type, type[Batched]] | None = None,
         short_transactions: Callable[[Registry], TransactionBatch] | None = None,
-        warming: WritePrefetch | None = None,
+        prefetcher: WritePrefetch | None = None,
         others: OtherNodes = NO_OTHER_NODES,
     ) -> None:
         """Creates a registry without sessions.
@@ -139,7 +139,7 @@ class Registry(Delivery):
         self.handlers = handlers  # by command type; see core/handlers/table.py
         self.batched: dict[Batched, None] = {}  # batched commands that are waiting for a read index or for the log
         self.replicas = replicas  # opaque here; for handlers that need more than `Backend` (core/local/state.py)
-        self.warming = warming  # the prefetcher; None while all history is in memory and no entry spans turns
+        self.prefetcher = prefetcher  # None while all history is in memory and no entry spans turns
         self.short_transactions = short_transactions  # creates a `TransactionBatch`; None in a gateway
         self.settings = NodeSettings()
         self.slowlog = Slowlog(self.settings)
@@ -172,10 +172,10 @@ class Registry(Delivery):
         self.ids = itertools.count(self._first_id)
         self._take_directly(handlers if direct is None else direct, batched or {})
         self.gateways = Gateways(self, self.slowlog)
-        self.everywhere = ClusterBroadcast(self, self.gateways.lost_edges, others)
+        self.cluster_broadcast = ClusterBroadcast(self, self.gateways.lost_edges, others)
         self.access_lease = AccessLease(backend, others.is_only_node)
         self.confirmations = Confirmations(
-            self, self.ask_node, self.everywhere, self.gateways, self.access_lease, others
+            self, self.ask_node, self.cluster_broadcast, self.gateways, self.access_lease, others
         )
         self.stored_users = StoredUsers(lambda: self.users, self.access_lease, self._suspend_stored_users)
         Clients(self, self).add_reports()

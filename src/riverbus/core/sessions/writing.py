@@ -77,10 +77,10 @@ class TransactionBatch(Protocol):
 
 def is_allowed_now(session: Session, command: Command) -> bool:
     """True if the session's restricted user may run the command. Also returns False if only its pipeline can decide."""
-    warming = session.registry.warming
+    prefetcher = session.registry.prefetcher
     rights = session.rights
     assert rights is not None
-    if (warming is not None and warming.lacks_for_rights(session, command)) or rights.denial(command) is not None:
+    if (prefetcher is not None and prefetcher.lacks_for_rights(session, command)) or rights.denial(command) is not None:
         return False
     stored = in_database(command, session.database) if session.database else command
     return not rights.names_in_doubt(stored) or stored_rights.is_settled(session.registry, rights, stored)

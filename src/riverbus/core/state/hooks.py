@@ -17,7 +17,7 @@ from riverbus.core.model.runs import runs_of
 from riverbus.core.model.shares import EvictionOrder, owner_of
 
 HOOK_COST = 300  # the memory of a hook without its texts: here, and in the leader's index for one webhook
-SIGHTINGS = frozenset({"client_event", "cache_miss"})  # the hooks of `HooksSeen`
+CLIENT_HOOKS = frozenset({"client_event", "cache_miss"})  # the hooks of `HooksSeen`
 SHRINK_BYTES = 32 * limits.KIB  # a queue above its budget loses so much with each write
 _EVICTED_MAX = 16_384  # the leader reads these after each write. If it misses one, it skips that event when it is due
 ORIGINS_MAX = 64  # boot ids whose last number is remembered; a node repeats a number for some seconds only
@@ -28,14 +28,14 @@ class HookQueue:
 
     The entry that changes presence also queues its hooks, so each is queued once, whoever made the change. The shard's
     leader posts them (core/pusher/hooks.py), and logs which ones have arrived. If there are too many, the app that has
-    the most loses its oldest. Sightings, which web clients cause at will, take at most half of its minimum, so hooks
+    the most loses its oldest. Client hooks, which clients cause at will, take at most half of its minimum, so hooks
     about presence still fit. Beyond that minimum, `budget` bounds its bytes.
 
     A hook's number is unique only within one log: a cluster that is restored from a backup assigns the numbers after
     the backup again. From level HOOK_TAGS on, `more` therefore begins with the tag of the entry that queued the hook
     (`EntryScratch.tag`). The shard, the number and the tag form the ID that the webhook receives.
 
-    Below level APP_SHARES, the oldest of all apps go. Below NEWEST_HOOKS, a half full queue refuses all new sightings.
+    Below level APP_SHARES, the oldest of all apps go. Below NEWEST_HOOKS, a half full queue refuses new client hooks.
     """
 
     def __init__(self) -> None:
@@ -45,7 +45,7 @@ class HookQueue:
         self.dropped = 0
         self.sequences: dict[int, int] = {}  # the last `HooksSeen` number of each boot id, the latest last
         self._by_app = EvictionOrder()
-        self._sightings = EvictionOrder()
+        self._client_hooks = EvictionOrder()
         self._evicted = deque[tuple[int, bytes]](maxlen=_EVICTED_MAX)  # like `dropped`, these are in no snapshot
 
     def add_seen(self, command: HooksSeen, level: int, budget: int, tag: bytes = b"") -> int:
@@ -61,9 +61,9 @@ class HookQueue:
             return 0
         bytes_max = self._bytes_max(budget)
         self._append(command.hooks, level, tag)
-        sightings = self._sightings
-        while level >= NEWEST_HOOKS and _is_above_half(sightings.count, sightings.memory):
-            self._evict(sightings.oldest_of_largest() if level >= APP_SHARES else sightings.oldest())
+        client_hooks = self._client_hooks
+        while level >= NEWEST_HOOKS and _is_above_half(client_hooks.count, client_hooks.memory):
+            self._evict(client_hooks.oldest_of_largest() if level >= APP_SHARES else client_hooks.oldest())
         self._trim(bytes_max, level)
         return len(command.hooks)
 
@@ -96,8 +96,8 @@ class HookQueue:
 
     def _index_changes(self, rows: Sequence[tuple[int, Hook]]) -> list[tuple[EvictionOrder, str, range, int]]:
         changes = [(self._by_app, *run) for run in _runs_by_app(rows)]
-        if sightings := [row for row in rows if row[1].name in SIGHTINGS]:
-            changes += [(self._sightings, *run) for run in _runs_by_app(sightings)]
+        if client_hooks := [row for row in rows if row[1].name in CLIENT_HOOKS]:
+            changes += [(self._client_hooks, *run) for run in _runs_by_app(client_hooks)]
         return changes
 
     def capacity(self, budget: int) -> int:
@@ -156,10 +156,10 @@ class HookQueue:
         assert self.memory == sum(sizes.values())
         assert len(waiting) == len(self.waiting)
         assert (self._by_app.count, self._by_app.memory) == (len(waiting), self.memory)
-        sightings = [number for number, hook in waiting.items() if hook.name in SIGHTINGS]
-        assert self._sightings.count == len(sightings)
-        assert not sightings or self._sightings.oldest() == sightings[0]
-        assert self._sightings.memory == sum(sizes[number] for number in sightings)
+        client_hooks = [number for number, hook in waiting.items() if hook.name in CLIENT_HOOKS]
+        assert self._client_hooks.count == len(client_hooks)
+        assert not client_hooks or self._client_hooks.oldest() == client_hooks[0]
+        assert self._client_hooks.memory == sum(sizes[number] for number in client_hooks)
 
 
 def member_hooks(changes: Iterable[MemberChange]) -> list[Hook]:

@@ -62,7 +62,7 @@ class HostEngine(Protocol):
     evictors: list[Evictor]
     turns: ShardTurns
     mark: Callable[[int], None]
-    intake: ForwardedWrites
+    forwarded_writes: ForwardedWrites
     feeds: Feeds
     maintenance: Maintenance
     idle_streams: IdleStreams
@@ -129,11 +129,11 @@ class ReplicaHost:
         """Finds the replicas that have on-disk history, and disables the prefetch check if no read can have to wait."""
         self.cold = [shard.replica for shard in self.shards if shard.replica.machine.catalog.has_cold]
         may_wait = self.cold or any(shard.replica.prefetcher.is_stepping for shard in self.shards)
-        self._registry.warming = WritePrefetcher(self._local, self._registry.reads) if may_wait else None
+        self._registry.prefetcher = WritePrefetcher(self._local, self._registry.reads) if may_wait else None
 
     def on_long_entry(self) -> None:
         """Enables the prefetch check, because reads must wait while an entry is being applied in steps."""
-        self._registry.warming = self._registry.warming or WritePrefetcher(self._local, self._registry.reads)
+        self._registry.prefetcher = self._registry.prefetcher or WritePrefetcher(self._local, self._registry.reads)
 
     # --- the budget of a turn -----------------------------------------------------------------------------------------
 
@@ -201,7 +201,7 @@ class ReplicaHost:
             engine.idle_streams.watches[shard.number].on_applied(applied)
         shares_channel = shard.number == USERS_SHARD and replica.machine.store.shared_index == index
         if shares_channel or replica.machine.keyspace.tables.users.changed_index == index:  # both affect permissions
-            engine.intake.users_changed = index
+            engine.forwarded_writes.users_changed = index
         if is_fed:
             engine.feeds.end_entry(replica, index, applied)
         self.work += applied.work + self._registry.fanout.take_pattern_work()
@@ -293,7 +293,7 @@ class ReplicaHost:
         engine.maintenance.history.on_replaced(replica.shard, old)
         shard.route.on_snapshot(replica.applied_index)
         shard.barriers.on_applied()
-        engine.intake.users_changed = self._users_index()
+        engine.forwarded_writes.users_changed = self._users_index()
         engine.membership.follow_stored()
         self.in_memory.on_rules(shard)
         report_replacement(self._registry, replica.shard, old, replica.machine)

@@ -42,7 +42,7 @@ class InboxEngine(Protocol):
     links: Links
     shards: list[Shard]
     replicas: Replicas
-    intake: ForwardedWrites
+    forwarded_writes: ForwardedWrites
     clocks: Clocks
     maintenance: Maintenance
     registry: Registry
@@ -181,7 +181,7 @@ class PeerInbox:
         """Accepts a batch of writes that a peer has forwarded, or tells the peer why the batch is rejected."""
         engine = self._engine
         self._shard(forward.shard)  # raises BadMessage if the shard does not exist
-        if (refusal := engine.intake.take(peer, forward)) is not None:
+        if (refusal := engine.forwarded_writes.take(peer, forward)) is not None:
             engine.links.send(peer, kinds.Rejected(forward.shard, forward.seq, refusal.code, refusal.reason))
 
     def _shard(self, number: int) -> Shard:

@@ -114,7 +114,7 @@ class Attempt(ScriptCaller):
     def begin(self, names: Sequence[bytes]) -> Task[bool]:
         """Fetches the declared and the watched keys from the disk. False if a watched one has changed."""
         watched = self.job.watched or {}
-        if self._registry.warming is not None:
+        if self._registry.prefetcher is not None:
             try:
                 yield from warm(self._registry, [(name, None) for name in (*names, *watched)])
             except OSError as error:
@@ -243,7 +243,7 @@ class Attempt(ScriptCaller):
 
     def call(self, command: Any) -> Reply | Steps:
         self._follow_session()
-        rights_may_need_disk = self.rights is not None and self._registry.warming is not None
+        rights_may_need_disk = self.rights is not None and self._registry.prefetcher is not None
         if rights_may_need_disk and type(command) is Publish:
             return self._call_when_fetched(command)
         return super().call(command)
@@ -257,7 +257,7 @@ class Attempt(ScriptCaller):
     def _start(self, command: Command) -> Reply | Steps:
         """Carries a command out without a task if there is nothing to wait for, as in most calls of a long script."""
         shards = self._backend.view.shards
-        is_shard_open = len(shards) == len(self._bases) == 1 and self._registry.warming is None
+        is_shard_open = len(shards) == len(self._bases) == 1 and self._registry.prefetcher is None
         if not is_shard_open or type(command) not in _ON_KEYS_ALONE:
             return self._carry_out(command)
         names = commands.touched_by(command)
@@ -314,7 +314,7 @@ class Attempt(ScriptCaller):
         error = yield from self._await_fresh(shards)
         if error is not None:
             return error
-        if self._registry.warming is not None:
+        if self._registry.prefetcher is not None:
             yield from warm(self._registry, [(name, command) for name in names])
         self._follow_session()
         self._base_on(shards)

@@ -191,8 +191,8 @@ class GatheredPipeline:
         is_invalid = type(command) is Answered and not command.command
         if has_started or is_invalid:
             return False
-        warming = session.registry.warming
-        if warming is not None and warming.lacks_for_rights(session, command):
+        prefetcher = session.registry.prefetcher
+        if prefetcher is not None and prefetcher.lacks_for_rights(session, command):
             raise _OwnWay
         denial = session.rights.denial(command)
         if denial is None:
