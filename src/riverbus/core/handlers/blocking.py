@@ -233,10 +233,10 @@ class BlockingWrite(BlockingCommand):
             registry.ask_for_turn()
 
 
-def _on_attempts(write: Write) -> None:
+def _on_attempts(write: Write[dict[Session, BlockingWrite]]) -> None:
     """Gives each blocking write the result of its attempt. With several shards, it is called once for each."""
     assert write.tickets is not None
     for session, result in zip(write.tickets.connections(), write.results, strict=True):
-        attempt: BlockingWrite = write.slot.pop(session)
+        attempt = write.slot.pop(session)
         session.registry.batched.pop(attempt, None)
         attempt.on_result(result)

@@ -177,7 +177,7 @@ class ShortTransactions:
             registry.backend.submit(write)
 
 
-def _on_results(write: Write) -> None:
+def _on_results(write: Write[tuple[Registry, dict[int, _Exec]]]) -> None:
     """Answers the transactions of a batch, or of a part that the route has split off."""
     registry, by_id = write.slot
     now, latencies = registry.backend.time(), registry.counters.latencies

@@ -95,7 +95,9 @@ def xrange(session: Session, command: XRange | ChannelRange) -> Reply:
         if is_of_channel and limit == 0:
             return []
         reads_channel = is_of_channel or _reads_channel(session, name)
-        view = _channel_history(session, name) if reads_channel else history_of(session.registry.replicas, name)
+        state = session.registry.replicas
+        assert isinstance(state, LocalState)
+        view = _channel_history(session, name) if reads_channel else history_of(state, name)
         if not isinstance(view, View):
             return view or []
         if limit == 0:

@@ -23,7 +23,7 @@ from riverbus.core.handlers.blocking import BlockingCommand
 from riverbus.core.handlers.read_batches import Read
 from riverbus.core.handlers.reads import read_shards
 from riverbus.core.handlers.streams import entries_of
-from riverbus.core.local.state import machine_of
+from riverbus.core.local.state import LocalState, machine_of
 from riverbus.core.loop.cold_reads import fetching, without_blocking
 from riverbus.core.loop.steps import NOTHING, Steps, Task, streamed
 from riverbus.core.sessions import stored_rights
@@ -100,6 +100,7 @@ def _read(session: Session, command: XRead, starts: _Starts, times: Mapping[int,
     registry = session.registry
     limit = command.limit or SEQ_MAX
     state = registry.replicas
+    assert isinstance(state, LocalState)
     volume = registry.reads.volume
     could_block = volume.may_block
     volume.may_block = False
@@ -195,6 +196,7 @@ def _candidates(session: Session, command: XRead, starts: _Starts) -> tuple[list
     streams there are, so it does for each only what can't wait.
     """
     state = session.registry.replicas
+    assert isinstance(state, LocalState)
     times = list(map(state.time_ms, state.view.shards))
     frozen: dict[bytes, Channel] = {}  # a stream may be named many times
     candidates = []

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from itertools import accumulate, compress, repeat
 from operator import itemgetter
-from typing import Any, Protocol, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeAlias, TypeVar, cast
 
 import msgspec
 
@@ -61,7 +61,15 @@ class Client(Protocol):
         """Returns an error if the user has lost the permission for a command since it was submitted, or else None."""
 
 
-class Write(msgspec.Struct, eq=False):
+if TYPE_CHECKING:  # code that only passes a write on omits the parameter. Python 3.11 has no defaults for those
+    import typing_extensions
+
+    Slot = typing_extensions.TypeVar("Slot", default=Any)
+else:
+    Slot = TypeVar("Slot")
+
+
+class Write(msgspec.Struct, Generic[Slot], eq=False):
     """A batch of commands on its way through the log, and afterwards their results.
 
     Commands for the same shard keep their order. `done` is called when every command has a result, which may happen
@@ -72,9 +80,9 @@ class Write(msgspec.Struct, eq=False):
     """
 
     commands: Sequence[Command]
-    done: Callable[[Write], None]
+    done: Callable[[Write[Slot]], None]
     client: Client | None = None
-    slot: Any = None  # the submitter's own context, which tells `done` where the results belong
+    slot: Slot = cast("Any", None)  # the submitter's own context, which tells `done` where the results belong
     ack: str = QUORUM  # the durability to wait for; NONE and MEMORY are valid only for `Publish`
     # If all commands are known to be plain, the sum of their `count_of`; `size` then sums their `size_of`.
     plain_count: int = 0
@@ -156,7 +164,7 @@ def submit_one(
     backend.submit(Write((command,), _pass_result, client, done, ack, shards=None if shard is None else (shard,)))
 
 
-def _pass_result(write: Write) -> None:
+def _pass_result(write: Write[Callable[[Result], None]]) -> None:
     write.slot(write.results[0])
 
 
@@ -258,7 +266,7 @@ class _Parts(msgspec.Struct):
     unanswered: int
     unfinished: int
 
-    def on_part(self, part: Write) -> None:
+    def on_part(self, part: Write[list[int]]) -> None:
         """Copies a part's results into the whole write, and completes the whole write once every part has results."""
         whole = self.whole
         for at, result in zip(part.slot, part.results, strict=True):

@@ -153,7 +153,7 @@ class Publications(Generic[Asker]):
             part.ack = ack
             backend.submit(part)
 
-    def _on_written(self, began: float, write: Write) -> None:
+    def _on_written(self, began: float, write: Write[_Requests[Asker]]) -> None:
         """Reports the ids or the error of each request in a finished write, and counts its publishes."""
         registry, batch, results = self._registry, write.slot, write.results
         seconds, succeeded, end = registry.backend.time() - began, len(results), 0

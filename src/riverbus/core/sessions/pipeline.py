@@ -37,7 +37,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import islice
 from types import GeneratorType
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
 from riverbus import limits
 from riverbus._native import NotYet, ReadBase, size_of
@@ -70,7 +70,7 @@ from riverbus.core.loop.steps import NOTHING, Task
 from riverbus.core.model.eviction import NO_TOUCH
 from riverbus.core.model.refusals import NO_AUTH, subscriber_refusal
 from riverbus.core.model.rules import QUORUM
-from riverbus.core.ports.writes import ack_of
+from riverbus.core.ports.writes import Result, ack_of
 from riverbus.core.sessions import stored_rights
 from riverbus.core.sessions.client_memory import ITEM_BYTES, command_bytes
 from riverbus.core.sessions.long_replies import CHUNK_BYTES, BoundedEncoder, LongReplies
@@ -90,6 +90,18 @@ Handler: TypeAlias = Callable[["Session", Any], Reply]  # returns NOTHING if it 
 
 _WRITE, _READ, _ALONE = Order.WRITE, Order.READ, Order.ALONE  # cached, because an enum lookup is as slow as a call
 _UNBOUNDED = frozenset((bytes, list, dict, Couples, Members, Pairs, GeneratorType))  # reply types that may be large
+
+
+class SequenceInFlight(Protocol):
+    """What a connection needs of its `CommandSequence` (core/handlers/scripting/sequence.py)."""
+
+    is_last: bool
+    timed_messages: int
+
+    @property
+    def command(self) -> Command: ...
+
+    def on_result(self, result: Result) -> None: ...
 
 
 class Pipeline:
@@ -150,7 +162,7 @@ class Pipeline:
         self.is_muted = False  # CLIENT REPLY suppresses the reply to that command
         self.owner: Owner = self  # receives the reply to that command: this pipeline, or an EXEC
         self.execution: Execution | None = None
-        self.sequence: Any = None  # the sequence in flight (core/handlers/scripting/sequence.py)
+        self.sequence: SequenceInFlight | None = None
         self.sequencing: Sequencing | None = None  # set if the last sequence was cut short
         self._own_ways = 0  # this many upcoming commands are known not to open a sequence
         self.window = WorkWindow()

@@ -26,7 +26,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import chain, compress, islice
-from typing import TYPE_CHECKING, Any, ClassVar, Self
+from typing import TYPE_CHECKING, ClassVar, Self
 
 from riverbus import limits
 from riverbus._native import ReadBase
@@ -72,6 +72,7 @@ from riverbus.core.sessions.relay_problems import RelayProblems
 from riverbus.core.sessions.scripting import Scripting
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.settings import NodeSettings
+from riverbus.core.sessions.stored_rights import StoredLogs
 from riverbus.core.sessions.stored_users import StoredUsers
 from riverbus.core.sessions.watch_turns import WatchTurns
 from riverbus.core.sessions.writing import TransactionBatch, WritePrefetch, is_allowed_now, start_all
@@ -120,7 +121,7 @@ class Registry(Delivery):
         self,
         backend: Backend,
         handlers: Mapping[type, Handler],
-        replicas: Any = None,
+        replicas: StoredLogs | None = None,
         reads: ColdReads | None = None,
         origin: int = 0,
         *,
@@ -138,7 +139,7 @@ class Registry(Delivery):
         super().__init__(backend, reads)
         self.handlers = handlers  # by command type; see core/handlers/table.py
         self.batched: dict[Batched, None] = {}  # batched commands that are waiting for a read index or for the log
-        self.replicas = replicas  # opaque here; for handlers that need more than `Backend` (core/local/state.py)
+        self.replicas = replicas  # None in a gateway. Handlers use more of this object (core/local/state.py)
         self.prefetcher = prefetcher  # None while all history is in memory and no entry spans turns
         self.short_transactions = short_transactions  # creates a `TransactionBatch`; None in a gateway
         self.settings = NodeSettings()

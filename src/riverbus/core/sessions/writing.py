@@ -154,7 +154,7 @@ def _submit(registry: Registry, writers: list[Session], writes: list[Command], a
         registry.backend.submit(Write(commands, _on_batch, client, since, ack, count, size, tickets=tickets))
 
 
-def _on_batch(write: Write) -> None:
+def _on_batch(write: Write[tuple[Registry, float]]) -> None:
     """Fills the reply slots of plain writes with their results, and records their latency.
 
     This is the `done` callback of the `Write`. If the write spans several shards, it is called once for each shard.
@@ -216,7 +216,7 @@ def write_to(session: Session, shard: int | None, command: Command) -> Reply:
     return NOTHING
 
 
-def on_written(write: Write) -> None:
+def on_written(write: Write[PendingReply]) -> None:
     """Answers a single session's write with its results. The write's `slot` is a `PendingReply`."""
     session: Session = write.client  # type: ignore[assignment]
     pending = write.slot

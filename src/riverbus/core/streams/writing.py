@@ -82,8 +82,8 @@ class Writes(Generic[Asker]):
         count = len(batch.commands) if batch.is_plain else 0
         self._backend.submit(Write(batch.commands, self._on_written, None, batch, QUORUM, count, batch.size))
 
-    def _on_written(self, write: Write) -> None:
-        attempts: list[PendingWrite[Asker]] = write.slot.attempts
+    def _on_written(self, write: Write[_Gathered[Asker]]) -> None:
+        attempts = write.slot.attempts
         seconds = self._backend.time() - attempts[0].began
         if write.may_have_errors:
             attempts, outcomes = self._settle(attempts, write.results)

@@ -36,7 +36,6 @@ class Sendable(Protocol):
     session: Session
     gathered: GatheredPipeline
     was_passed_over: bool
-    timed_messages: int
 
     def gather(self, found: FoundScripts) -> bool: ...
 
@@ -121,10 +120,10 @@ class _Sender:
         self._registry.backend.submit(write)
 
 
-def _on_written(write: Write) -> None:
+def _on_written(write: Write[Registry]) -> None:
     """Hands out the results of a write, which may be a part of the one that was submitted."""
     assert write.tickets is not None
-    registry: Registry = write.slot
+    registry = write.slot
     messages = timed_messages = 0
     for session, outcome in zip(write.tickets.connections(), write.results, strict=True):
         result = encode_reads(session, outcome) if type(outcome) is CompletedAnswers else outcome
@@ -132,7 +131,8 @@ def _on_written(write: Write) -> None:
             messages += result.messages
             session.published += result.messages
         if not session.is_closed:
-            sequence: Sendable = session.pipeline.sequence
+            sequence = session.pipeline.sequence
+            assert sequence is not None
             sequence.on_result(result)
             timed_messages += sequence.timed_messages
     registry.counters.published_messages += messages
