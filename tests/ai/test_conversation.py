@@ -10,8 +10,8 @@ import pytest
 import riverbus
 from riverbus.contrib.ai import BadTurn, Conversation, ModelFailed, SyncConversation
 from riverbus.contrib.pusher import App
-from tests.client.test_streams import payloads
 from tests.kit.virtual_time import advance
+from tests.python_client.test_streams import payloads
 
 virtual = pytest.mark.virtual_time
 APP = App("app-key", "app-secret", prefix="")

@@ -25,9 +25,9 @@ from riverbus.contrib.ai import Conversation, SyncConversation, pydantic_ai_mode
 from tests.ai.provider import CALL, END, FAILURE, SILENCE, text
 from tests.ai.test_conversation import APP, TURN, text_of
 from tests.ai.test_stop import stop_while_silent
-from tests.client.test_streams import payloads
 from tests.docs.guides import block
 from tests.kit.deadlines import deadline
+from tests.python_client.test_streams import payloads
 
 pytest_plugins = ["tests.ai.framework_fixtures"]
 BODY = {"id": "7", "trigger": "submit-message", "messages": [TURN["question"]], "turn": TURN}

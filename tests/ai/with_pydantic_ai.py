@@ -25,9 +25,9 @@ from tests.ai.chats import (
 from tests.ai.provider import COMPLETED, CREATED, CUT, END, FAILURE, MAILING, PAYING, paying, response_text, text
 from tests.ai.test_conversation import APP, text_of
 from tests.ai.with_any_pydantic_ai import CARD, body_of, mailer, masked
-from tests.client.test_streams import payloads
 from tests.kit.deadlines import deadline
 from tests.kit.waiting import until
+from tests.python_client.test_streams import payloads
 
 pytest_plugins = ["tests.ai.framework_fixtures"]
 T1 = asking("t1")

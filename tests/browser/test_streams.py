@@ -15,13 +15,13 @@ from riverbus.runtime.pusher.demo_answer import TEXT
 from tests.browser.accessibility import AXE, check_accessibility
 from tests.browser.chromium import CHROMIUM, Tab, chromium
 from tests.browser.test_chat import kill_node_of
-from tests.client.test_examples import started, until_it_serves
 from tests.docs.guides import block
 from tests.kit.cluster import Cluster, Node, running
 from tests.kit.ports import free_ports
 from tests.kit.processes import dev
 from tests.kit.proxies import TLS_SAMPLES, http_proxy
 from tests.kit.waiting import until
+from tests.python_client.test_examples import started, until_it_serves
 from tests.runtime.pusher.edges import serving
 
 pytestmark = pytest.mark.needs(CHROMIUM, AXE)

@@ -9,8 +9,8 @@ import pytest
 import riverbus
 from riverbus.contrib.buses import Buses
 from riverbus.contrib.socketio import RiverbusManager
-from tests.client.fake_server import fake_cluster, url_of
 from tests.kit.virtual_time import advance
+from tests.python_client.fake_server import fake_cluster, url_of
 
 
 @pytest.mark.virtual_time

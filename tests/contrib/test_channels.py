@@ -13,8 +13,8 @@ from channels.exceptions import ChannelFull
 
 from riverbus.contrib import channels_queue
 from riverbus.contrib.channels import ChannelLayer, LayerGap
-from tests.client.fake_server import until
 from tests.contrib.layers import is_silent, two_layers
+from tests.python_client.fake_server import until
 
 pytestmark = pytest.mark.timeout(60)
 

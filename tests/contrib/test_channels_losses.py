@@ -12,9 +12,9 @@ import riverbus
 from riverbus.client.embedded_cluster import EmbeddedCluster
 from riverbus.contrib import channels_process
 from riverbus.contrib.channels import ChannelLayer, LayerGap
-from tests.client.fake_server import fake_cluster, served, until, url_of
 from tests.contrib.layers import is_silent, two_layers
 from tests.kit.deadlines import within
+from tests.python_client.fake_server import fake_cluster, served, until, url_of
 
 pytestmark = pytest.mark.timeout(60)
 

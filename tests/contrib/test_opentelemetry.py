@@ -14,8 +14,8 @@ import riverbus
 from riverbus import Message, NotAccepted
 from riverbus.contrib.opentelemetry import TRACEPARENT, Telemetry, origin_of, traceparent
 from riverbus.messages.pusher import Event
-from tests.client.contract import take
-from tests.client.fake_server import fake_cluster, url_of
+from tests.python_client.contract import take
+from tests.python_client.fake_server import fake_cluster, url_of
 
 
 class Instrument(metrics.Counter, metrics.Histogram):

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 import riverbus
-from tests.client.test_writer import answer_with
 from tests.kit.cluster import operate, supervised
 from tests.kit.deadlines import within
+from tests.python_client.test_writer import answer_with
 from tests.upgrade.old_directories import ask
 from tests.upgrade.test_rolling_upgrade import BEFORE, THIS, install
 from tests.upgrade.test_scripts import cluster_before

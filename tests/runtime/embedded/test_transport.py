@@ -9,9 +9,9 @@ from riverbus import Bus
 from riverbus.client.address import Address
 from riverbus.client.connection import Connection, PushHandler, handshake
 from riverbus.runtime.embedded.transport import MemoryTransport, join
-from tests.client import contract
-from tests.client.fake_server import Cluster, Node, Session
 from tests.kit.deadlines import within
+from tests.python_client import contract
+from tests.python_client.fake_server import Cluster, Node, Session
 
 
 class FakeDialer:

@@ -30,9 +30,9 @@ from riverbus import (
     Unreachable,
 )
 from riverbus.limits import CHANNEL_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, MESSAGE_BYTES_MAX
-from tests.client.fake_server import fake_cluster, url_of
 from tests.kit.deadlines import within
 from tests.kit.virtual_time import advance, hold_up
+from tests.python_client.fake_server import fake_cluster, url_of
 from tests.runtime.certificates import Authority
 
 CODES = re.compile(r"\b(CLUSTERDOWN|UNKNOWN|OOM|MISCONF|BUSY|LOADING)\b")

@@ -10,8 +10,8 @@ import pytest
 import riverbus
 from riverbus.client.commander import Commander
 from riverbus.client.embedded_cluster import EmbeddedCluster
-from tests.client.fake_server import fake_cluster, url_of
 from tests.kit.deadlines import within
+from tests.python_client.fake_server import fake_cluster, url_of
 
 
 @pytest.mark.virtual_time

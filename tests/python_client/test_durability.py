@@ -10,8 +10,8 @@ import pytest
 from riverbus import Gap, Message, MessageId
 from riverbus.client.connection import encode_command
 from riverbus.client.embedded_cluster import ClusterDialer, EmbeddedCluster
-from tests.client.contract import take
 from tests.kit.deadlines import within
+from tests.python_client.contract import take
 
 NONE = {"channel": [{"match": "live.*", "durability": "none"}]}
 

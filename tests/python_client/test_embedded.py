@@ -13,9 +13,9 @@ from riverbus import Gap, Refused
 from riverbus.limits import MESSAGE_BYTES_MAX
 from riverbus.runtime.config.config import ConfigError
 from riverbus.runtime.disk.identity import IdentityError
-from tests.client import contract
-from tests.client.contract import take
 from tests.kit.deadlines import within
+from tests.python_client import contract
+from tests.python_client.contract import take
 
 
 @pytest.mark.parametrize("is_durable", [False, True], ids=["memory", "directory"])

@@ -11,9 +11,9 @@ import redis.asyncio as redis
 
 import riverbus
 from riverbus import Message, MessageId
-from tests.client.contract import take
 from tests.kit.deadlines import within
 from tests.kit.redis_server import redis_server
+from tests.python_client.contract import take
 
 pytestmark = pytest.mark.needs("redis-server")
 

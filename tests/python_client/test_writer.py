@@ -17,9 +17,9 @@ from riverbus.client.connection import encode_command
 from riverbus.client.embedded_cluster import EmbeddedCluster
 from riverbus.client.values import error_from_reply
 from riverbus.client.writing import leases, writer
-from tests.client.test_streams import payloads
 from tests.kit.deadlines import deadline
 from tests.kit.virtual_time import advance
+from tests.python_client.test_streams import payloads
 
 virtual = pytest.mark.virtual_time
 

@@ -17,8 +17,8 @@ import pytest
 
 from riverbus import Channel, Gap, HistoryLost, Message, MessageId, NotAccepted, Unreachable, sync
 from riverbus.client import background
-from tests.client.fake_server import Node, served, url_of
 from tests.kit.deadlines import deadline
+from tests.python_client.fake_server import Node, served, url_of
 
 ORDERS: Channel[int] = Channel("orders", encode=str, decode=int)
 

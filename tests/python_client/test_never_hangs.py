@@ -16,9 +16,9 @@ import riverbus
 from riverbus import BusError, NotAccepted, Unreachable
 from riverbus.client.embedded_cluster import EmbeddedCluster
 from riverbus.limits import CLIENT_BUFFER_HIGH_BYTES, HUB_READS_MAX
-from tests.client.fake_server import Node, fake_cluster, served, until, url_of
 from tests.kit.deadlines import deadline, within
 from tests.kit.virtual_time import advance
+from tests.python_client.fake_server import Node, fake_cluster, served, until, url_of
 
 DEADLINE_S = 3.0
 COMMANDS = (b"BUS.PUBLISHRUN", b"BUS.PUBLISH", b"BUS.SUBSCRIBE", b"PSUBSCRIBE", b"XLEN", b"BUS.LEN", b"XRANGE", b"PING")

@@ -9,8 +9,8 @@ import pytest
 import riverbus
 from riverbus import MessageId, NotAccepted, PartlyPublished, Refused
 from riverbus.limits import PUBLISH_RUN_MESSAGES_MAX
-from tests.client.fake_server import Node, fake_cluster, until, url_of
 from tests.kit.deadlines import within
+from tests.python_client.fake_server import Node, fake_cluster, until, url_of
 
 
 def runs(node: Node) -> list[int]:

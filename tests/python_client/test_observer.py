@@ -10,10 +10,10 @@ import pytest
 
 import riverbus
 from riverbus import Failover, Gap, Message, NotAccepted, Observer
-from tests.client.contract import take
-from tests.client.fake_server import fake_cluster, push, until, url_of
 from tests.kit.deadlines import within
 from tests.kit.virtual_time import advance
+from tests.python_client.contract import take
+from tests.python_client.fake_server import fake_cluster, push, until, url_of
 
 
 class Recorder(Observer):

@@ -8,8 +8,8 @@ import sys
 import tomllib
 from pathlib import Path
 
-from tests.client.fake_server import served, url_of
 from tests.kit.deadlines import deadline
+from tests.python_client.fake_server import served, url_of
 
 PROJECT = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())["project"]
 SERVER = [re.split(r"[<>=]", each)[0].replace("-", "_") for each in PROJECT["optional-dependencies"]["server"]]

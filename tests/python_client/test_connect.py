@@ -8,11 +8,11 @@ import pytest
 
 import riverbus
 from riverbus import Gap, HistoryLost, Message, MessageId, NotAccepted, OutcomeUnknown, Refused, Unreachable
-from tests.client import contract
-from tests.client.contract import take
-from tests.client.fake_server import fake_cluster, push, until, url_of
 from tests.kit.deadlines import within
 from tests.kit.waiting import pace
+from tests.python_client import contract
+from tests.python_client.contract import take
+from tests.python_client.fake_server import fake_cluster, push, until, url_of
 
 
 @contract.each_check

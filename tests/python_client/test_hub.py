@@ -9,9 +9,9 @@ import pytest
 
 import riverbus
 from riverbus import Gap, HistoryLost, MessageId, Refused, Unreachable
-from tests.client.contract import take
-from tests.client.fake_server import fake_cluster, until, url_of
 from tests.kit.deadlines import within
+from tests.python_client.contract import take
+from tests.python_client.fake_server import fake_cluster, until, url_of
 
 
 def payloads(found: list[riverbus.Message]) -> list[bytes]:

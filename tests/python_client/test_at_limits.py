@@ -9,8 +9,8 @@ from riverbus import Gap, Refused, limits
 from riverbus.core.model.refusals import LOGINS_BUSY
 from riverbus.messages import MessageId
 from riverbus.wire.redis.encoders import Resp3Encoder
-from tests.client.fake_server import fake_cluster, url_of
 from tests.kit.deadlines import within
+from tests.python_client.fake_server import fake_cluster, url_of
 
 
 @pytest.mark.parametrize("reverse", [False, True])

@@ -7,8 +7,8 @@ import asyncio
 import pytest
 
 import riverbus
-from tests.client.fake_server import Session, fake_cluster, url_of
 from tests.kit import virtual_time
+from tests.python_client.fake_server import Session, fake_cluster, url_of
 
 
 @pytest.mark.parametrize("is_answered", [True, False])

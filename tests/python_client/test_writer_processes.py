@@ -12,13 +12,13 @@ import pytest
 
 import riverbus
 from riverbus import StreamFailed, StreamTaken
-from tests.client.test_streams import payloads
-from tests.client.test_writer import answer_with, fail_after, shown
 from tests.kit.cluster import running
 from tests.kit.deadlines import deadline, within
 from tests.kit.edges import with_edges
 from tests.kit.plugin import variation
 from tests.kit.waiting import until
+from tests.python_client.test_streams import payloads
+from tests.python_client.test_writer import answer_with, fail_after, shown
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(90)]
 

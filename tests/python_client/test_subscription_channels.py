@@ -8,9 +8,9 @@ import pytest
 
 import riverbus
 from riverbus import Refused
-from tests.client.contract import take
-from tests.client.fake_server import fake_cluster, until, url_of
 from tests.kit.deadlines import within
+from tests.python_client.contract import take
+from tests.python_client.fake_server import fake_cluster, until, url_of
 
 
 async def test_a_channel_added_while_the_node_fails_is_followed_on_the_next() -> None:

@@ -12,9 +12,9 @@ import riverbus
 from riverbus import Gap, OutcomeUnknown
 from riverbus.client.embedded_cluster import EmbeddedCluster
 from riverbus.runtime.config.config import ConfigError
-from tests.client import contract
-from tests.client.contract import take
 from tests.kit.deadlines import within
+from tests.python_client import contract
+from tests.python_client.contract import take
 
 
 @contract.each_check
