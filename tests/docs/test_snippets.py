@@ -27,7 +27,6 @@ from tests.kit.cluster import running
 from tests.kit.deadlines import within
 
 ROOT = Path(__file__).parents[2]
-PAGES = [ROOT / "README.md", *sorted(set((ROOT / "docs").rglob("*.md")) - {TUTORIAL})]
 UNTYPED = "# mypy: allow-untyped-calls\n"  # redis-py has types for a part of itself only
 ENDLESS = ("async for message in", "async for item in", ".listen()", ".get_message")
 
@@ -91,8 +90,8 @@ if __name__ == "__main__":
 }
 
 
-def snippets(language: str) -> Iterator[tuple[str, str]]:
-    for page in PAGES:
+def snippets(language: str, root: Path = ROOT) -> Iterator[tuple[str, str]]:
+    for page in [root / "README.md", *sorted(set(root.glob("docs/**/*.md")) - {root / TUTORIAL.relative_to(ROOT)})]:
         texts = [each.text for each in fenced(page) if each.language == language]
         for number, text in enumerate(texts, 1):
             yield f"{page.stem.lower().replace('-', '_')}_{number}", text
@@ -113,15 +112,21 @@ def put_right(text: str, port: int) -> str:
     return re.sub(r'"10\.0\.0\.\d", 6380', f'"127.0.0.1", {port}', text)
 
 
-def write_programs(directory: Path, port: int = 6380) -> list[Path]:
+def complete_programs(
+    root: Path = ROOT, before: dict[str, str] = BEFORE, after: dict[str, str] = AFTER
+) -> dict[str, str]:
+    return {
+        name: UNTYPED + before.get(name, "") + text + after.get(name, "") for name, text in snippets("python", root)
+    }
+
+
+def write_programs(programs: dict[str, str], directory: Path, port: int = 6380) -> list[Path]:
     for name, text in FILES.items():
         (directory / name).parent.mkdir(exist_ok=True)
         (directory / name).write_text(text)
-    programs = []
-    for name, text in snippets("python"):
-        programs.append(directory / f"{name}.py")
-        programs[-1].write_text(UNTYPED + BEFORE.get(name, "") + put_right(text, port) + AFTER.get(name, ""))
-    return programs
+    for name, text in programs.items():
+        (directory / f"{name}.py").write_text(put_right(text, port))
+    return [directory / f"{name}.py" for name in programs]
 
 
 def test_each_addition_belongs_to_a_program() -> None:
@@ -130,9 +135,13 @@ def test_each_addition_belongs_to_a_program() -> None:
 
 @pytest.mark.full
 def test_programs_in_the_docs_pass_the_type_checker(tmp_path: Path) -> None:
-    programs = write_programs(tmp_path)
+    check_types(complete_programs(), TUTORIAL, tmp_path)
+
+
+def check_types(texts: dict[str, str], tutorial: Path, tmp_path: Path) -> None:
+    programs = write_programs(texts, tmp_path)
     assert len(programs) >= 9
-    listings = [step for step in steps(TUTORIAL.read_text()) if isinstance(step, Listing) and step.name.endswith(".py")]
+    listings = [step for step in steps(tutorial.read_text()) if isinstance(step, Listing) and step.name.endswith(".py")]
     for listing in listings:
         listing.save(tmp_path)
     programs += {tmp_path / listing.name for listing in listings}
@@ -149,6 +158,10 @@ def test_programs_in_the_docs_pass_the_type_checker(tmp_path: Path) -> None:
 
 @pytest.mark.full
 async def test_programs_in_the_docs_run_also_after_a_gap(tmp_path: Path) -> None:
+    await run_after_a_gap(complete_programs(), tmp_path)
+
+
+async def run_after_a_gap(texts: dict[str, str], tmp_path: Path) -> None:
     async def run(program: Path, is_endless: bool) -> None:
         process = await asyncio.create_subprocess_exec(
             *(python_for(program), "-u", str(program)),
@@ -171,7 +184,7 @@ async def test_programs_in_the_docs_run_also_after_a_gap(tmp_path: Path) -> None
                 await bus.publish("chat", f"{number}")
         programs = {
             program: any(each in program.read_text() for each in ENDLESS)
-            for program in write_programs(tmp_path, cluster.nodes[0].resp_port)
+            for program in write_programs(texts, tmp_path, cluster.nodes[0].resp_port)
             if not program.stem.startswith("ai_python")
         }
         async with within(60):

@@ -20,7 +20,7 @@ from tests.upgrade.test_rolling_upgrade import BEFORE, THIS, install
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(300)]
 
-LEVELS = {"5e09e3d": 1, "73367993": 9, "7810a38a": 11, "af87c989": 12, "e9620846": 13}
+LEVELS = {"5e09e3d": 1, "73367993": 9, "7810a38a": 11, "af87c989": 12, "e9620846": 13, "409feb24": 14}
 UNSERVED = [commit for commit, level in LEVELS.items() if level < SERVED_MIN]
 RAISED = "the data was raised to a newer level"
 

@@ -1,6 +1,6 @@
-"""The programs of 0.6's guide to Python chats give the same results with 0.6 and with this release.
+"""The programs of the previous release's guide to Python chats give the same results with both releases.
 
-`make upgrade` runs this file. Only the address of the bus is changed in the programs.
+`make upgrade` runs this file. Only the address of the bus and the agent's tool are changed in the programs.
 """
 
 import asyncio
@@ -15,14 +15,16 @@ import pytest
 from tests.ai.provider import END, FAILURE, paying, serving, text
 from tests.ai.test_frameworks import FRAMEWORKS, NO_TELEMETRY, OLDEST, OLDEST_GUARDED, ROOT
 from tests.kit.cluster import running
+from tests.upgrade.released import COMMIT, extract
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("git", FRAMEWORKS, OLDEST, OLDEST_GUARDED), pytest.mark.timeout(300)]
 
-COMMIT = "e9620846"
 PREPARATION = """
 import asyncio, json, os
 
 assert riverbus.__file__.startswith(os.environ["PYTHONPATH"].split(os.pathsep)[0])
+
+agent = Agent("openai-chat:gpt-4o-mini")  # the guide's own `pay` waits for an approval
 
 @agent.tool_plain
 def pay(euros: int) -> int:
@@ -45,7 +47,7 @@ asyncio.run(main())
 JOB = """
 SyncConversation(bus, app, "chat/job").ask(turn)
 answer_job("job", body)
-print(json.dumps(database["job", "t-answer"]))
+print(json.dumps(database["job"][-1]))
 """
 
 
@@ -54,12 +56,11 @@ def guide():
     return subprocess.check_output(["git", "show", f"{COMMIT}:docs/use/ai-python.md"], cwd=ROOT, text=True)
 
 
-@pytest.fixture(params=["0.6", "this"])
+@pytest.fixture(params=["previous", "this"])
 def source(request, tmp_path):
     if request.param == "this":
         return ROOT / "src"
-    archive = subprocess.check_output(["git", "archive", COMMIT, "src"], cwd=ROOT)
-    subprocess.run(["tar", "-xf", "-"], input=archive, cwd=tmp_path, check=True)
+    extract(tmp_path, "src")
     return tmp_path / "src"
 
 
@@ -67,7 +68,8 @@ def source(request, tmp_path):
 async def test_a_masked_question_is_retried_and_answered_with_a_tool(guide, source, packages, tmp_path):
     paths = os.pathsep.join(map(str, (source, packages, FRAMEWORKS)))  # the last supplies FastAPI if necessary
     async with running(tmp_path, count=1) as cluster:
-        for program, main in zip(re.findall(r"```python\n(.*?)```", guide, re.DOTALL), (ROUTE, JOB), strict=True):
+        route, _fallback, job = re.findall(r"```python\n(.*?)```", guide, re.DOTALL)
+        for program, main in ((route, ROUTE), (job, JOB)):
             code = program.replace("redis://127.0.0.1:6380", cluster.url) + PREPARATION + main
             with serving([text("Wrong"), FAILURE], paying(5), [text("Done"), END]) as provider:
                 settings = {"PYTHONPATH": paths, "OPENAI_BASE_URL": provider.url, "OPENAI_API_KEY": "none"}

@@ -34,6 +34,7 @@ $(OLD_RELEASE): | $(VENV)/.python
 # It also runs the previous release's clients and the programs of its manual, and opens the data of older releases.
 upgrade: setup clients $(OLD_RELEASE)  ## Build the previous release, and test a rolling upgrade from it
 	$(PYTEST) -m long -s tests/upgrade
+	$(PYTEST) tests/upgrade/test_old_directories.py tests/golden
 
 # pip can't resolve to the lowest versions, so uv does. The package itself is the one that `setup` built in place.
 LOWEST := .venv-lowest
