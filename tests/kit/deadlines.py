@@ -16,8 +16,6 @@ from tests.kit import virtual_time
 SLOWNESS_MAX = 8.0  # so a test that hangs still ends
 LOAD_FILE = Path("/proc/loadavg")
 
-slowness_min = 1.0  # higher in the background worker, whose share of a core does not follow from the load
-
 
 def deadline(seconds: float) -> float:
     """Stretches the seconds that suffice on an idle machine by the factor by which this one is slow now."""
@@ -47,7 +45,7 @@ def slowness() -> float:
     """Estimates how many times longer work takes now than on an idle machine, as the tasks that share a core."""
     last_minute = os.getloadavg()[0]
     tasks = max(last_minute, _runnable_tasks())
-    return min(SLOWNESS_MAX, max(slowness_min, tasks / _cores()))
+    return min(SLOWNESS_MAX, max(1.0, tasks / _cores()))
 
 
 def _runnable_tasks() -> int:

@@ -6,7 +6,6 @@ CPU time counts the test's process, and the children that it has waited for.
 import csv
 import math
 import os
-import subprocess
 from collections import Counter, defaultdict
 from itertools import chain
 
@@ -15,55 +14,18 @@ import pytest
 SPENT_BEFORE = pytest.StashKey[Counter]()
 SHOWN = 10
 
-_started = Counter()
-
 
 def pytest_addoption(parser):
     parser.addoption("--file-durations", metavar="PATH", help="write the cost of each test file there, as CSV")
     parser.addoption("--slowest-first", metavar="PATH", help="order the test files by the seconds in this CSV")
 
 
-def pytest_configure(config):
-    if config.option.file_durations is not None:
-        _count_processes(config)
-
-
-def _count_processes(config):
-    start = subprocess.Popen.__init__
-
-    def counted_start(*arguments, **options):
-        _started["processes"] += 1
-        start(*arguments, **options)
-
-    patches = pytest.MonkeyPatch()
-    patches.setattr(subprocess.Popen, "__init__", counted_start)
-    config.add_cleanup(patches.undo)
-
-
 def pytest_collection_modifyitems(config, items):
     """Puts slow files first, or one worker would run the last of them alone. A new file may be slow."""
-    seconds = {name: cost["seconds"] for name, cost in recorded_costs(config).items()}
-    items.sort(key=lambda item: -seconds.get(_file_of(item), math.inf))
-
-
-def recorded_costs(config):
-    """Returns the columns of each test file in the CSV of `--slowest-first`, or nothing without that option."""
-    if config.option.slowest_first is None:
-        return {}
-    with (config.rootpath / config.option.slowest_first).open() as file:
-        rows = {row.pop("file"): row for row in csv.DictReader(file)}
-    return {name: {column: float(value) for column, value in row.items()} for name, row in rows.items()}
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_fixture_setup(fixturedef):
-    """Does not count the launcher, which would keep a worker's first file out of the background worker."""
-    before = _started["processes"]
-    try:
-        return (yield)
-    finally:
-        if fixturedef.scope == "session":
-            _started["processes"] = before
+    if config.option.slowest_first is not None:
+        with (config.rootpath / config.option.slowest_first).open() as file:
+            seconds = {row["file"]: float(row["seconds"]) for row in csv.DictReader(file)}
+        items.sort(key=lambda item: -seconds.get(_file_of(item), math.inf))
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -86,9 +48,9 @@ def pytest_terminal_summary(terminalreporter, config):
     for report in chain.from_iterable(terminalreporter.stats.values()):
         if isinstance(report, pytest.TestReport):
             costs[_file_of(report)].update(getattr(report, "spent", {}), seconds=report.duration)
-    rows = ["file,seconds,cpu_seconds,processes"]
+    rows = ["file,seconds,cpu_seconds"]
     for name, cost in sorted(costs.items(), key=lambda each: -each[1]["seconds"]):
-        rows.append(f"{name},{cost['seconds']:.1f},{cost['cpu_seconds']:.1f},{cost['processes']}")
+        rows.append(f"{name},{cost['seconds']:.1f},{cost['cpu_seconds']:.1f}")
     path = config.rootpath / config.option.file_durations
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text("\n".join([*rows, ""]))
@@ -98,7 +60,7 @@ def pytest_terminal_summary(terminalreporter, config):
 
 def _spent():
     times = os.times()
-    return Counter(_started, cpu_seconds=times.user + times.system + times.children_user + times.children_system)
+    return Counter(cpu_seconds=times.user + times.system + times.children_user + times.children_system)
 
 
 def _file_of(test):

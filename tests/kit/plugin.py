@@ -12,7 +12,7 @@ import uvloop
 from tests.kit import virtual_time
 from tests.kit.programs import MISSING, need, need_linux
 
-pytest_plugins = [f"tests.kit.{name}" for name in ("deadlines", "durations", "extra_workers", "launcher", "leaks")]
+pytest_plugins = [f"tests.kit.{name}" for name in ("deadlines", "durations", "launcher", "leaks")]
 
 MARKERS = (
     "full: runs in `make test-full`, not in the quick tier",

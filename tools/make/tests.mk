@@ -21,9 +21,9 @@ test-crate: setup  ## Run the Rust tests
 	$(CARGO) test $(CARGO_FLAGS)
 
 # A test is skipped without a program that it needs. .ci/install installs those of this tier.
-# Two extra workers use the time that the others leave: see tests/kit/extra_workers.py.
+# These tests wait even more than the others, so they get one more worker.
 test-full: bytecode test-crate  ## Run the Rust tests, the slower tests, and the tests that need other programs
-	$(TIER) -n $$(($(TEST_JOBS) + 2)) --extra-workers -m 'full and not variation and not seeded_bug and not long'
+	$(TIER) -n $$(($(TEST_JOBS) + 1)) -m 'full and not variation and not seeded_bug and not long'
 
 test-variations: bytecode peers  ## Test other shard counts, databases, programs and format versions, the benchmarks and the packages
 	$(TIER) -m 'variation and not seeded_bug and not long'
