@@ -39,6 +39,13 @@ def test_a_group_tells_what_waits_and_who_has_the_oldest_entry(node: FakeNode) -
     assert (groups(node)[0].oldest_s, groups(node)[0].oldest_consumer) == (5, "second")
 
 
+@pytest.mark.parametrize(("id_", "waits_s"), [("1-0", None), ("1541815603606036480-0", 0)])
+def test_an_id_that_is_no_time_reports_no_long_wait(node, client, id_, waits_s):
+    ask(client, "XGROUP CREATE jobs g 0 MKSTREAM")
+    ask(client, f"XADD jobs {id_} a 1")
+    assert [(each.lag, each.waits_s) for each in groups(node)] == [(1, waits_s)]
+
+
 def test_only_the_leader_tells_and_new_groups_are_found_soon(node: FakeNode) -> None:
     client = node.connect()
     assert groups(node) == []
