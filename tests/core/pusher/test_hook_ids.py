@@ -39,7 +39,7 @@ SOURCES = {
 
 def pending(shard: Shard) -> dict[str, dict]:
     """Returns the queued events by ID, as a receiver would see them."""
-    headers, body = signed_request(APP, {0: shard.machine.keyspace.tables.hooks.after(0)}, 0, 0)
+    headers, body = signed_request(APP, {0: shard.machine.keyspace.tables.hooks.after(0)}, 0, APP.secret)
     return dict(zip(headers["X-Riverbus-Hook"].split(","), json.loads(body)["events"], strict=True))
 
 

@@ -118,6 +118,18 @@ def test_while_a_secret_is_changed_a_refused_hook_comes_again_with_the_other_sig
     assert signed == [hmac.new(*each, "sha256").hexdigest() for each in zip(secrets, bodies, strict=True)]
 
 
+def test_during_a_rotation_requests_keep_the_secret_that_the_receiver_accepts(node: FakeNode) -> None:
+    pusher, poster, app = edge_with(node, Webhook(url=URL))
+    pusher.configure([msgspec.structs.replace(app, secret="new", old_secret="old")])
+    queue(node, *[0] * 20)
+    for known in [b"old"] * 11 + [b"new"] * 11:
+        _, headers, body = poster.requests[-1]
+        poster.answer(headers["X-Pusher-Signature"] == hmac.new(known, body, "sha256").hexdigest())
+        node.advance(limits.HOOK_RETRY_S)
+        node.settle()
+    assert (len(poster.requests), waiting(node)) == (22, 0)
+
+
 def test_a_webhook_gets_only_what_it_asks_for(node: FakeNode) -> None:
     pusher, poster, app = edge_with(node, Webhook(url=URL, events=("channel_*",), channels="chat*"))
     page = Page(pusher, app)

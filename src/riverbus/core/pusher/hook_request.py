@@ -37,10 +37,9 @@ class _Posted(msgspec.Struct):
 _decode_posted = msgspec.json.Decoder(list[_Posted]).decode
 
 
-def signed_request(app: App, events: Events, time_ms: int, tries: int) -> tuple[dict[str, str], bytes]:
-    """Returns the headers and the body. While an app has two secrets, the attempts alternate between them."""
+def signed_request(app: App, events: Events, time_ms: int, secret: str) -> tuple[dict[str, str], bytes]:
+    """Returns the headers and the body."""
     body = b'{"time_ms":%d,"events":%b}' % (time_ms, _json_of(app, events))
-    secret = app.secrets[tries % len(app.secrets)]
     headers = {
         "Content-Type": "application/json",
         "X-Pusher-Key": app.key,

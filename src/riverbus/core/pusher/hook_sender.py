@@ -48,6 +48,7 @@ class HookSender:
         self._debug = debug
         self._schedule = Schedule(webhook)
         self._wakes: set[float] = set()  # the times for which `_pump` is scheduled
+        self._secret_index = 0  # during a rotation, a failure switches to the app's other secret
         self._last_failure = HookAnswer()
         self._dropped = 0  # events, since the last HOOK_DROPS_SHOWN_S without a drop
         self._dropped_at = -inf
@@ -156,15 +157,17 @@ class HookSender:
             self._schedule.release(request)
             self._advance(request.channels)
             return
-        tries = request.channels[0].tries
-        headers, body = signed_request(self.app, events, self._backend.wall_ms(), tries)
+        secret = self.app.secrets[self._secret_index % len(self.app.secrets)]
+        headers, body = signed_request(self.app, events, self._backend.wall_ms(), secret)
+        done = partial(self._on_answer, request, events, request.channels[0].tries, self._secret_index)
         assert self._source.poster is not None
-        self._source.poster.post(self.webhook.url, headers, body, partial(self._on_answer, request, events, tries))
+        self._source.poster.post(self.webhook.url, headers, body, done)
 
     # --- answers ------------------------------------------------------------------------------------------------------
 
-    def _on_answer(self, request: Request, events: Events, tries: int, answer: HookAnswer) -> None:
+    def _on_answer(self, request: Request, events: Events, tries: int, secret_index: int, answer: HookAnswer) -> None:
         now = self._backend.time()
+        self._secret_index = (secret_index + (not answer.is_taken)) % len(self.app.secrets)
         self._schedule.release(request)
         if answer.is_taken:
             what = "taken"
