@@ -25,7 +25,6 @@ from riverbus.core.state.channels.history import pieces_from
 from riverbus.core.state.keys.key import StreamKey
 
 EXAMINED_PER_S = 20_000
-_TIMES_MS_MIN = 946_684_800_000  # the year 2000. A client has chosen any lower ID, such as 1-0, so it is not a time
 
 
 class GroupReport(msgspec.Struct, frozen=True):
@@ -107,7 +106,8 @@ class Groups:
             consumers=head[b"consumers"],
             pending=head[b"pending"],
             lag=head[b"lag"],
-            waits_s=None if waiting is None or waiting.ms < _TIMES_MS_MIN else _seconds(now_ms - waiting.ms),
+            # An ID that lies decades in the past, such as 1-0, was chosen by a client and is not a time.
+            waits_s=None if waiting is None or waiting.ms < now_ms // 2 else _seconds(now_ms - waiting.ms),
             silent_s=None if seen_ms is None else _seconds(now_ms - seen_ms),
             oldest_s=None if oldest is None else _seconds(now_ms - oldest[0]),
             oldest_consumer="" if oldest is None else text_of(group.numbers[oldest[1]].name),
