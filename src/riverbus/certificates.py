@@ -6,6 +6,7 @@ so such a key is an error here. Its other errors name neither the file nor the m
 
 from __future__ import annotations
 
+import errno
 import os
 import ssl
 from collections.abc import Iterator
@@ -60,12 +61,12 @@ def load(context: ssl.SSLContext, cert: File, key: File | None = None, ca: File 
 
 
 def pem_of(path: File) -> bytes:
-    return read_text(path, errors="replace").encode()  # the comments around the blocks may be in any encoding
+    return read_text(path).encode()
 
 
 @contextmanager
 def _for_openssl(path: File) -> Iterator[File]:
-    """The file, or a private copy in plain UTF-8. `ssl` takes keys only by path, and OpenSSL reads no UTF-16."""
+    """Yields the path, or that of a private copy without byte order marks, at which OpenSSL skips a certificate."""
     pem = pem_of(path)
     if os.path.isfile(path) and Path(path).read_bytes().replace(b"\r\n", b"\n") == pem:
         yield path
@@ -100,4 +101,6 @@ def _fault_of(cert: File, key: File, error: OSError | _EncryptedError) -> str:
 def _reason(error: OSError) -> str:
     if isinstance(error, ssl.SSLError) and error.reason == "NO_CERTIFICATE_OR_CRL_FOUND":
         return "it has no certificate in PEM format"
+    if error.errno == errno.EILSEQ:
+        return f"{error.strerror}, in PEM format"  # it may be DER or PKCS #12
     return error.strerror or str(error)

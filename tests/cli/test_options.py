@@ -122,7 +122,7 @@ def test_a_wrong_password_file_is_named(tmp_path, text, words):
 
 
 def from_windows(file, text):
-    file.write_text(text, encoding="utf-16", newline="\r\n")
+    file.write_text(text, encoding="utf-8-sig", newline="\r\n")
     return file
 
 

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import jwt
 import pytest
+import typer
 from starlette.requests import Request
 
 from riverbus.cli.apps import _given
@@ -38,11 +39,17 @@ def saved(request, tmp_path, monkeypatch):
     return save
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le"])
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "latin-1"])
+def test_a_secret_in_another_encoding_is_an_error(saved, capsys, encoding):
+    with pytest.raises(typer.Exit):
+        _given([], saved(f"{SECRET}\r\n".encode(encoding)), None)
+    assert "save the file as UTF-8" in capsys.readouterr().err
+
+
 @pytest.mark.parametrize("text", PADDED, ids=ascii)
-def test_app_add_and_token_read_the_same_secret(saved, capsys, text, encoding):
-    assert _given([], saved(text.encode(encoding)), None) == {"secret": SECRET}
-    token.__wrapped__(LOCAL, user="ann", ttl=60, secret_file=saved(text.encode(encoding)))
+def test_app_add_and_token_read_the_same_secret(saved, capsys, text):
+    assert _given([], saved(text.encode()), None) == {"secret": SECRET}
+    token.__wrapped__(LOCAL, user="ann", ttl=60, secret_file=saved(text.encode()))
     assert jwt.decode(capsys.readouterr().out.strip(), hmac_key(SECRET), ["HS256"])["sub"] == "ann"
 
 

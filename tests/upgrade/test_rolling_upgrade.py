@@ -115,6 +115,33 @@ async def test_a_cluster_is_upgraded_under_load_and_can_go_back_until_it_is_fini
         await assert_nothing_lost(history, cluster)
 
 
+@pytest.mark.long
+@pytest.mark.timeout(300)
+async def test_nodes_whose_secret_files_were_saved_differently_are_upgraded_one_by_one(tmp_path: Path) -> None:
+    need(Path(BEFORE.python))
+    text = "a secret of this test only,\nin two lines\n"
+    cluster, history = make_cluster(tmp_path, 4), History(["c0"])
+    files = [tmp_path / f"secret-{node.id}" for node in cluster.nodes]
+    forms = [("utf-8", "\r\n"), ("utf-8", "\n"), ("utf-8-sig", "\r\n"), ("utf-16", "\r\n")]
+    for node, file, (encoding, newline) in zip(cluster.nodes, files, forms, strict=True):
+        file.touch(0o600)
+        file.write_text(text, encoding=encoding, newline=newline)
+        node.arguments[node.arguments.index("--secret-file") + 1] = str(file)
+        node.program, node.python = BEFORE
+    async with supervised(cluster):
+        async with publishing(history, cluster, count=2, burst=2):
+            for node, file, (encoding, _) in zip(cluster.nodes, files, forms, strict=True):
+                if encoding == "utf-16":  # the changelog's upgrade step
+                    file.write_text(text, encoding="utf-8")
+                await install(THIS, node)
+                for other in cluster.nodes:  # a restart makes each side dial the other again
+                    if other.python == BEFORE.python:
+                        await install(BEFORE, other)
+        await assert_nothing_lost(history, cluster)
+    for node in cluster.nodes:
+        assert "cluster secret" not in node.log_text()
+
+
 def payload_of(number: int) -> bytes:
     return b"%100d" % number
 

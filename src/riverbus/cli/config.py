@@ -56,7 +56,10 @@ def password() -> None:
     if sys.stdin.isatty():
         text = typer.prompt("Password", hide_input=True, err=True)
     else:
-        text = read_first_line(sys.stdin.buffer)
+        try:
+            text = read_first_line(sys.stdin.buffer)
+        except OSError as error:
+            output.fail(f"standard input: {error.strerror}", code=output.USAGE)
     if not text:
         output.fail("the password must not be empty", code=output.USAGE)
     if trim_secret(text) != text:

@@ -392,7 +392,11 @@ async def test_a_body_in_an_encoding_that_is_not_read_gets_415(tmp_path) -> None
         for headers in ({"content-encoding": "br"}, {"content-type": "application/json; charset=utf-16le"}):
             assert (await site.admin.post("/api/apps/7", content=body, headers=headers)).status_code == 415
             assert (await site.web.post(path, params=query, content=body, headers=headers)).status_code == 415
-        assert (await site.admin.post("/api/apps/7", content=b'{"name":"\xe9"}')).status_code == 400
+        for undeclared in (body, b"\xff\xfe" + body, b'{"name":"\xe9"}'):
+            refused = await site.admin.post("/api/apps/7", content=undeclared)
+            assert (refused.status_code, "save the file as UTF-8" in refused.text) == (400, True)
+        marked = await site.admin.post("/api/apps/7", content='{"name":"Café"}\r\n'.encode("utf-8-sig"))
+        assert marked.json()["name"] == "Café"
 
 
 @pytest.mark.parametrize("taken", ["1", "stream"])

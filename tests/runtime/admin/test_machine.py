@@ -96,7 +96,7 @@ async def test_a_node_measures_its_flushes_and_what_it_applies(tmp_path: Path) -
 
 async def test_a_node_tells_of_its_machine(tmp_path: Path) -> None:
     certificate, key = Authority(tmp_path / "ca").issue("node", days=20)
-    certificate.write_text(certificate.read_text(), encoding="utf-16")
+    certificate.write_text(certificate.read_text(), encoding="utf-8-sig")
     tls = {"cert": certificate, "key": key}
 
     flags = {"node": {"data": tmp_path / "data"}, "resp": ANY_PORT, "admin": ANY_PORT, "peer": ANY_PORT, "tls": tls}

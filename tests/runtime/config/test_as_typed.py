@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 import ssl
 from contextlib import suppress
 
@@ -14,41 +13,55 @@ from riverbus import certificates, text_files
 from riverbus.client.address import parse_url
 from riverbus.runtime.config.config import ConfigError, load
 from riverbus.runtime.config.warnings import node_warnings
-from riverbus.runtime.security.accounts import read_secret
+from riverbus.runtime.security.accounts import edge_secrets_of, read_secret
 from riverbus.units import parse_bytes, parse_duration
 from riverbus.wire.redis.rules import parse_set
 from tests.runtime.certificates import Authority
 
-FORMS = [
-    (mark, end, encoding)
-    for mark in ("", "\ufeff")
-    for end in ("\n", "\r\n", "\r")
-    for encoding in ("utf-8", "utf-16-le", "utf-16-be", "utf-32-le")
-]
+FORMS = [(mark, end) for mark in ("", "\ufeff") for end in ("\n", "\r\n", "\r")]
+OTHER_ENCODINGS = ["utf-16", "utf-16-le", "utf-16-be", "utf-32"]
+SECRET = "0123456789abcdef"
+FILES = {  # by the variable that names the file
+    "ACL_FILE": "user ann on >{} ~* +@all\n",
+    "RESP_PASSWORD_FILE": "{}\n",
+    "BACKUP_PASSPHRASE_FILE": "{}\n",
+    "GATEWAY_SECRET_FILE": "{}\n",
+    "CONFIG": '[[user]]\npassword = "{}"\n',
+}
 
 
 def saved(text, form):
-    mark, end, encoding = form
-    return (mark + text.replace("\n", end)).encode(encoding)
+    mark, end = form
+    return (mark + text.replace("\n", end)).encode()
 
 
-@pytest.mark.parametrize("form", FORMS, ids=ascii)
-def test_text_is_the_same_however_it_was_saved(tmp_path, monkeypatch, form):
+def secrets_in(file, variable, data):
+    file.touch(0o600)
+    file.write_bytes(data)
+    config = load(file if variable == "CONFIG" else None, environ={f"RIVERBUS_{variable}": str(file)})
+    passwords = [each for user in config.user for each in (*user.plain(), *user.digests())]
+    return passwords or edge_secrets_of(config) or config.backup.read_secret("passphrase")
+
+
+@pytest.mark.parametrize("variable", FILES)
+def test_byte_order_marks_and_line_endings_change_no_secret(tmp_path, monkeypatch, variable):
     monkeypatch.setattr("locale.getencoding", lambda: "latin-1")
-    file = tmp_path / "riverbus.toml"
-    file.write_bytes(saved('[[user]]\npassword = "grüß 上"\n', form))
-    assert load(file, environ={}).user[0].plain() == ["grüß 上"]
-    assert text_files.read_first_line(io.BytesIO(saved("grüß 上\nmore\n", form))) == "grüß 上"
+    file, text = tmp_path / "file", FILES[variable].format(f"grüß上{SECRET}")
+    clean = secrets_in(file, variable, text.encode())
+    assert clean
+    for form in FORMS:
+        for each in (text, text.rstrip(), f"{text}\n"):
+            assert secrets_in(file, variable, saved(each, form)) == clean
 
 
-def test_an_encoding_is_not_guessed_beyond_the_locale(tmp_path, monkeypatch):
-    file = tmp_path / "riverbus.toml"
-    file.write_bytes('[[user]]\npassword = "grüß"\n'.encode("latin-1"))
+@pytest.mark.parametrize("variable", FILES)
+def test_another_encoding_is_an_error_that_names_the_file(tmp_path, monkeypatch, variable):
     monkeypatch.setattr("locale.getencoding", lambda: "latin-1")
-    assert load(file, environ={}).user[0].plain() == ["grüß"]
-    monkeypatch.setattr("locale.getencoding", lambda: "utf-8")
-    with pytest.raises(ConfigError, match="line 2 is in an unknown encoding: save the file as UTF-8"):
-        load(file, environ={})
+    file, text = tmp_path / "file", FILES[variable].format(SECRET)
+    for data in (*map(text.encode, OTHER_ENCODINGS), text.replace("0", "ü").encode("latin-1")):
+        with pytest.raises((ConfigError, ValueError), match=f"{file}: .*save the file as UTF-8") as raised:
+            secrets_in(file, variable, data)
+        assert "abcdef" not in str(raised.value)
 
 
 def test_a_file_beyond_the_limit_is_refused(monkeypatch):
@@ -68,6 +81,19 @@ def test_certificates_load_however_they_were_saved_and_joined(tmp_path):
         server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         certificates.load(server, cert, key, ca)
         assert len(server.get_ca_certs()) == len(certificates.client_context(ca, cert, key).get_ca_certs()) == 2
+
+
+@pytest.mark.parametrize("encoding", OTHER_ENCODINGS)
+def test_a_certificate_or_a_cluster_secret_in_utf_16_is_an_error(tmp_path, encoding):
+    cert, key = Authority(tmp_path).issue("node")
+    cert.write_text(cert.read_text(), encoding=encoding)
+    with pytest.raises(ValueError, match=f"{cert}: .*save the file as UTF-8, in PEM format"):
+        certificates.client_context(None, cert, key)
+    secret = tmp_path / "secret"
+    secret.touch(0o600)
+    secret.write_text(f"{SECRET}\r\n", encoding=encoding)
+    with pytest.raises(ConfigError, match=f"{secret}: .*save the file as UTF-8"):
+        read_secret(secret)
 
 
 @pytest.mark.parametrize("begin", [b"", b"\x80\r\n\0", b"\xef\xbb\xbf", b"\xff\xfe"])

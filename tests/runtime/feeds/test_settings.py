@@ -94,10 +94,9 @@ def test_an_edge_warns_of_the_settings_of_nodes():
     assert [doubt.partition(":")[0] for doubt in edge_warnings(config, {})] == ["node.workers", "[[user]]"]
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_secrets_are_lines_in_any_encoding(tmp_path, encoding):
+def test_secrets_are_lines_without_comments_and_blanks(tmp_path):
     file = secret_file(tmp_path / "secrets")
-    file.write_bytes(f"# edge 1\r\n {SECRET} \r\n\r\n{'b' * 16}\r\n".encode(encoding))
+    file.write_bytes(f"# edge 1\r\n {SECRET} \r\n\r\n{'b' * 16}\r\n".encode("utf-8-sig"))
     assert read_edge_secrets(file) == (SECRET.encode(), b"b" * 16)
 
 
@@ -115,5 +114,5 @@ def test_a_bad_file_of_secrets_is_refused_without_quoting_it(tmp_path, lines, mo
     file = secret_file(tmp_path / "secrets", *lines)
     file.chmod(mode)
     with pytest.raises(ConfigError, match=f"gateway.secret_file: .*{problem}") as raised:
-        read_edge_secrets(file, "the secret of the cluster\n".encode("utf-16").strip())
+        read_edge_secrets(file, "the secret of the cluster".encode("utf-8-sig"))
     assert SECRET not in str(raised.value)

@@ -251,17 +251,28 @@ def test_a_directory_that_the_cluster_has_given_up_is_told_what_to_do(membership
     assert refused.verdict.reason.startswith(reason)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"])
-@pytest.mark.parametrize("text", ["\ufeffone\ntwo", "\ufeffone\r\ntwo\r\n", "one\r\ntwo\r\n", "\ufeffone\ntwo\n"])
-def test_a_secret_matches_however_it_was_saved(encoding, text) -> None:
-    plain, saved = b"one\ntwo", text.encode(encoding).strip()
+SAVED = ["\ufeffone\ntwo", "\ufeffone\r\ntwo\r\n", "one\r\ntwo\r\n", "\ufeffone\ntwo\n"]
+
+
+@pytest.mark.parametrize("text", SAVED)
+def test_a_secret_matches_whatever_its_line_endings_and_byte_order_mark(text) -> None:
+    plain, saved = b"one\ntwo", text.encode().strip()
     for dialers, acceptors in ((plain, saved), (saved, plain), (saved, saved)):
         dialer, acceptor = side(identity_of(1), 2, 1, True, dialers), side(identity_of(2), 1, 2, False, acceptors)
         proofs = [frame for frame in converse(dialer, acceptor) if isinstance(frame, Proof)]
         assert dialer.state is acceptor.state is State.DONE
-        assert proofs == [dialer._proof(by) for by in (True, False)], "an older release knows only its bytes"
+        assert proofs == [dialer._proof(by, form=plain) for by in (True, False)]
     config = Config(flags={"user": [{"password": "pw"}]})
     assert stated_of(config, saved) == stated_of(config, plain)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"])
+@pytest.mark.parametrize("text", SAVED)
+def test_a_node_of_0_8_may_prove_the_secret_with_the_bytes_of_its_file(encoding, text) -> None:
+    dialer, acceptor = side(identity_of(1), 2, 1, True), side(identity_of(2), 1, 2, False, b"one\ntwo")
+    dialer._secrets = (text.encode(encoding).strip(),)
+    converse(dialer, acceptor)
+    assert dialer.state is acceptor.state is State.DONE
 
 
 def test_every_byte_of_a_binary_secret_counts() -> None:

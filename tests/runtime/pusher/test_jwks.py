@@ -115,9 +115,8 @@ async def test_a_reload_takes_the_guides_settings_and_reads_the_keys_again(tmp_p
         await until(is_refused, "the old key is gone")
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-32-be"])
-async def test_a_file_of_keys_may_be_as_an_editor_saves_it(encoding, tmp_path) -> None:
-    (file := tmp_path / "keys.json").write_text(f"{jwks(SIGNER).decode()}\r\n", encoding=encoding)
+async def test_a_file_of_keys_may_be_as_an_editor_saves_it(tmp_path) -> None:
+    (file := tmp_path / "keys.json").write_text(f"{jwks(SIGNER).decode()}\r\n", encoding="utf-8-sig")
     settings = block("tokens", "[app.tokens]").replace("https://login.example.com/.well-known/jwks.json", str(file))
     token = SIGNER.token(time.time(), iss="https://login.example.com/")
     async with running(tmp_path, settings) as site:

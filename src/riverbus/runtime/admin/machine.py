@@ -19,6 +19,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from riverbus import system
+from riverbus.certificates import pem_of
 from riverbus.console.facts import Held, Machine, RecentActivity
 from riverbus.console.reports import between
 from riverbus.core.consensus.conf_change import read_group
@@ -34,7 +35,6 @@ from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.machine import memory_of
 from riverbus.runtime.peers.links import PeerLinks
 from riverbus.runtime.stalls import StallWatch
-from riverbus.text_files import read_text
 
 _NOW_S, _MINUTE_S = 5, 60
 _TICKS_EVERY = 10  # they are read every so many samples: with many processors, the kernel takes a millisecond
@@ -262,7 +262,7 @@ def _certificates(config: Config) -> dict[str, float]:
             from cryptography import x509  # it takes 10 MiB, which a node without TLS saves
 
             with suppress(OSError, ValueError, x509.InvalidVersion):  # runtime/security/tls.py logs an unusable file
-                certificate = x509.load_pem_x509_certificate(read_text(tls.cert, errors="replace").encode())
+                certificate = x509.load_pem_x509_certificate(pem_of(tls.cert))
                 found[f"{name}.cert"] = certificate.not_valid_after_utc.timestamp()
     return found
 

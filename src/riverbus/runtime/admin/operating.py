@@ -35,6 +35,7 @@ from riverbus.runtime.admin.refusal import Refusal, refusing
 from riverbus.runtime.asgi import LongResponse
 from riverbus.runtime.backups.record import BackupFailed
 from riverbus.runtime.config.config import ConfigError
+from riverbus.text_files import decode_text
 from riverbus.wire.content import unread_encoding
 from riverbus.wire.redis.parsing import CommandError, checked_channel, writable_key
 
@@ -354,8 +355,9 @@ async def _body_of(request: Request) -> dict[str, Any]:
         if len(body) > BODY_BYTES_MAX:
             raise Refusal(f"the request's body must have at most {BODY_BYTES_MAX} bytes, got more", status=413)
     try:
-        return _decode(body) if body else {}
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        return _decode(decode_text(body).strip() or "{}")
+    except (msgspec.DecodeError, OSError, RecursionError) as error:
         if reason := unread_encoding(dict(request.headers.raw), body):
             raise Refusal(reason, status=415) from None
-        raise Refusal(f"the request's body must be a JSON object: {error}", status=400) from None
+        cause = error.strerror if isinstance(error, OSError) else error
+        raise Refusal(f"the request's body must be a JSON object: {cause}", status=400) from None

@@ -21,7 +21,6 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import lru_cache
 from itertools import product
-from json import detect_encoding
 from typing import NamedTuple
 
 from riverbus.limits import MIB, PASSWORD_CHECKS_MAX
@@ -174,15 +173,14 @@ class Passwords:
 
 @lru_cache(maxsize=1)
 def forms_of(secret: bytes) -> tuple[bytes, ...]:
-    """What `read_secret` returns for each way to save this text, plain UTF-8 first. Other bytes have only one form.
+    """Returns the bytes with which a peer may prove this secret. A binary secret has only one form.
 
-    So a cluster secret matches in any encoding and with any line ends. A node proves itself with the bytes of its own
-    file, because older releases accept nothing else. It accepts a proof with any form of the same text.
+    The first form is UTF-8 with LF and no byte order mark. This node proves itself with that form, which 0.8 accepts
+    too. The other forms exist only for nodes of 0.8, which use the bytes of their own file, in any Unicode encoding.
     """
-    # Stripping the file may have cut its last character, a line end, in two.
-    text = secret.decode(detect_encoding(secret), "ignore").replace("\r\n", "\n").rstrip("\r\n")
+    text = secret.decode("utf-8-sig", "ignore").replace("\r\n", "\n")
     forms = dict.fromkeys(
         (mark + text + end).replace("\n", newline).encode(encoding).strip()
         for encoding, mark, end, newline in product(_ENCODINGS, ("", "\ufeff"), ("", "\n"), ("\n", "\r\n"))
     )
-    return tuple(forms) if secret in forms else (secret,)
+    return tuple(forms) if text.strip() and secret in forms else (secret,)

@@ -84,7 +84,7 @@ class Handshake:
         self.theirs: Hello | None = None
         self.verdict: Verdict | None = None
         self.state = State.HELLO
-        self._secret = secret
+        self._secrets = forms_of(secret)
         self.dials = dials
         self._judge = judge
 
@@ -146,8 +146,7 @@ class Handshake:
 
     def _on_proof(self, digest: bytes) -> list[Frame]:
         assert self.theirs is not None
-        forms = [form or self._secret for form in forms_of(self._secret)]
-        if (form := self._transcript().proven_secret(_SIDES[not self.dials], digest, forms)) is None:
+        if (form := self._transcript().proven_secret(_SIDES[not self.dials], digest, self._secrets)) is None:
             return self._refuse(Refused(Refusal.SECRET, "it has another cluster secret: all nodes must have the same"))
         self.state = State.VERDICT
         if self.dials:
@@ -175,7 +174,7 @@ class Handshake:
         return [refused] if by_us else []
 
     def _proof(self, by_dialer: bool, form: bytes = b"") -> Proof:
-        return Proof(self._transcript().proof(_SIDES[by_dialer], form or self._secret))
+        return Proof(self._transcript().proof(_SIDES[by_dialer], form or self._secrets[0]))
 
     def _transcript(self) -> Transcript:
         assert self.theirs is not None

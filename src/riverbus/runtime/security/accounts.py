@@ -9,10 +9,10 @@ from __future__ import annotations
 import os
 import secrets
 import stat
+from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 from importlib.metadata import version
-from json import detect_encoding
 from pathlib import Path
 from resource import RUSAGE_SELF, getrusage
 
@@ -24,6 +24,7 @@ from riverbus.runtime.config.config import Config, ConfigError
 from riverbus.runtime.config.machine import client_memory_of, memory_of
 from riverbus.runtime.config.passwords import Passwords
 from riverbus.runtime.config.users import User as ConfiguredUser
+from riverbus.text_files import NOT_UTF_8, decode_text
 from riverbus.wire.redis.introspection import find
 from riverbus.wire.redis.table import ROWS
 from riverbus.wire.redis.users import categories_of
@@ -167,9 +168,17 @@ def read_secret(path: Path | None, name: str = "node.secret_file", is_mounted: b
     is_open = stat.S_ISREG(mode) and mode & (stat.S_IRWXG | stat.S_IRWXO) & ~stat.S_IRGRP
     if is_open and not is_mounted:
         raise ConfigError([f"{name}: {path} is open to other users: chmod 600 {shell_word(path)}"])
+    if _is_utf_16(secret):
+        raise ConfigError([f"{name}: {path}: {NOT_UTF_8}"])
     if len(secret) < SECRET_BYTES_MIN:
         raise ConfigError([f"{name}: {path} must hold at least {SECRET_BYTES_MIN} bytes, got {len(secret)}"])
     return secret
+
+
+def _is_utf_16(secret: bytes) -> bool:
+    """A cluster secret may be random bytes, so invalid UTF-8 is not an error. UTF-16 has far more NULs."""
+    has_mark = secret.startswith((BOM_UTF16_LE, BOM_UTF16_BE))
+    return secret.count(0) > (0 if has_mark else len(secret) // 3)
 
 
 def read_edge_secrets(path: Path | None, cluster_secret: bytes = b"", is_mounted: bool = False) -> tuple[bytes, ...]:
@@ -181,9 +190,13 @@ def read_edge_secrets(path: Path | None, cluster_secret: bytes = b"", is_mounted
 
 
 def _edge_secrets_in(data: bytes, source: str, cluster_secret: bytes) -> tuple[bytes, ...]:
-    of_cluster = _lines_of(cluster_secret)
+    try:
+        lines = decode_text(data).splitlines()
+    except OSError as error:
+        raise ConfigError([f"{source}: {error.strerror}"]) from None
+    of_cluster = [trim_secret(line) for line in cluster_secret.decode(errors="replace").splitlines()]
     found = []
-    for number, line in enumerate(_lines_of(data), start=1):
+    for number, line in enumerate(map(trim_secret, lines), start=1):
         if not line or line.startswith("#"):
             continue
         if line in of_cluster:
@@ -194,14 +207,6 @@ def _edge_secrets_in(data: bytes, source: str, cluster_secret: bytes) -> tuple[b
     if not 0 < len(found) <= EDGE_SECRETS_MAX:
         raise ConfigError([f"{source} must hold 1 to {EDGE_SECRETS_MAX} secrets, one a line, got {len(found)}"])
     return tuple(found)
-
-
-def _lines_of(data: bytes) -> list[str]:
-    """Decodes a file of secrets into trimmed lines.
-
-    Bytes that can't be decoded are ignored: stripping the file may have cut its last character, a line end, in two.
-    """
-    return [trim_secret(line) for line in data.decode(detect_encoding(data), "ignore").splitlines()]
 
 
 @cache
