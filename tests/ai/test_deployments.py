@@ -16,6 +16,7 @@ from tests.kit.deadlines import deadline
 
 T1 = asking("t1")
 COMMANDS = "+@connection +type +multi +exec +xgroup +pexpire +xadd +del +bus.read +bus.close"
+WRITING = "+bus.take +bus.append +bus.end +bus.lease"
 DJANGO = """
 import sys, uuid, django, riverbus
 from django.conf import settings
@@ -73,26 +74,23 @@ def test_a_plain_generator_learns_of_a_stop_and_its_tools_result_is_kept():
         assert results_in(chat.messages()[-1]) == [True]
 
 
-@pytest.mark.parametrize("more", ["+bus.take +bus.append +bus.end +bus.lease", ""], ids=["leased", "xadd"])
-async def test_a_user_with_few_rights_pays_once_and_deletes_across_shards(more):
+async def test_a_user_with_few_rights_pays_once_and_deletes_across_shards():
     async with EmbeddedCluster(1, settings={"node": {"shards": 4}}) as cluster:
         admin, payer = cluster.connect(), Payer()
-        await admin.execute("ACL", "SETUSER", "app", "on", ">pw", "~stream:chat/*", *f"{COMMANDS} {more}".split())
+        await admin.execute("ACL", "SETUSER", "app", "on", ">pw", "~stream:chat/*", *f"{COMMANDS} {WRITING}".split())
         async with riverbus.connect((await cluster.listen()).replace("//", "//app:pw@")) as bus:
             chat = (database := Database()).chat(bus)
-            await asyncio.gather(
-                *(exchange(chat, T1, payer.model, again="restart" if not more else None) for _ in "ab")
-            )
+            await asyncio.gather(*(exchange(chat, T1, payer.model, again=None) for _ in "ab"))
             assert (payer.payments, results_in(database.messages[-1])) == (1, ["receipt"])
             await chat.delete()
         assert await streams_of(admin) == ["deletions"]
 
 
-async def test_two_jobs_that_no_lease_fences_pay_at_most_once():
+async def test_a_user_who_may_not_take_a_stream_gets_an_error_and_pays_nothing():
     async with EmbeddedCluster(1) as cluster:
         await cluster.connect().execute("ACL", "SETUSER", "app", "on", ">pw", "~*", *COMMANDS.split())
         async with riverbus.connect((await cluster.listen()).replace("//", "//app:pw@")) as bus:
             chat, payer = Database().chat(bus), Payer()
-            await asyncio.gather(*(exchange(chat, T1, payer.model, attempts=1) for _ in "ab"), return_exceptions=True)
-            assert payer.payments <= 1
-            assert await chat.stream(T1).how_ended() is not None
+            with pytest.raises(riverbus.Refused, match=r"'bus\.take' command"):
+                await exchange(chat, T1, payer.model)
+            assert payer.payments == 0

@@ -29,17 +29,17 @@ async def clients_of_redis(path: Path) -> AsyncIterator[tuple[riverbus.Bus, redi
             yield bus, client
 
 
-async def test_history_is_read_in_pages_both_ways(tmp_path: Path) -> None:
+async def test_entries_are_read_in_pages_both_ways(tmp_path: Path) -> None:
     async with clients_of_redis(tmp_path) as (bus, client):
         for i in range(1, 301):
             await client.xadd("c", {"message": f"{i}"}, id=f"{i // 7 + 1}-{i}")
         everything = [Message("c", MessageId(i // 7 + 1, i), b"%d" % i) for i in range(1, 301)]
-        assert await bus.history("c") == everything
-        assert await bus.history("c", reverse=True) == everything[::-1]
-        assert await bus.history("c", limit=100) == everything[:100]
-        assert await bus.history("c", "3", "4") == [each for each in everything if each.id and each.id.ms in (3, 4)]
-        assert await bus.history("c", f"({everything[8].id}", limit=2) == everything[9:11]
-        assert await bus.length("c") == 300
+        entries = bus.stream("c", prefix="").entries
+        assert await entries() == everything
+        assert await entries(reverse=True) == everything[::-1]
+        assert await entries(limit=100) == everything[:100]
+        assert await entries("3", "4") == [each for each in everything if each.id and each.id.ms in (3, 4)]
+        assert await entries(f"({everything[8].id}", limit=2) == everything[9:11]
 
 
 async def test_a_pattern_subscription_is_redis_own(tmp_path: Path) -> None:

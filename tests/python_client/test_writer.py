@@ -57,14 +57,6 @@ def wire(monkeypatch):
     return wire
 
 
-@pytest.fixture(params=["leased", "by XADD"])
-def append_command(request, wire):
-    if request.param == "leased":
-        return "BUS.APPEND"
-    wire.refused["BUS.TAKE"] = "NOTYET an upgrade is under way"
-    return "XADD"
-
-
 async def answer_with(stream, model, **options):
     async with stream.writer(**options) as answer:
         await answer.pipe(model)
@@ -137,7 +129,7 @@ async def test_a_finished_answer_starts_no_model(stream):
 
 
 @virtual
-async def test_a_failure_follows_the_buffered_tokens_and_reaches_a_reader_at_the_tail(stream, append_command):
+async def test_a_failure_follows_the_buffered_tokens_and_reaches_a_reader_at_the_tail(stream):
     await fail_after(stream, [1, 2, 3])
     assert [value for each in await stream.entries() for value in each.fields.values()] == b"1 2 3 failed".split()
     with pytest.raises(StreamFailed):
@@ -253,17 +245,17 @@ async def test_it_takes_whatever_a_model_gives(stream):
 
 
 @virtual
-async def test_the_writer_goes_on_after_a_refused_write_and_repeats_an_unknown_one(stream, wire, append_command):
+async def test_the_writer_goes_on_after_a_refused_write_and_repeats_an_unknown_one(stream, wire):
     async with stream.writer() as answer:
-        wire.refused[append_command] = "ERR too large"
+        wire.refused["BUS.APPEND"] = "ERR too large"
         with pytest.raises(Refused):
             await answer.write(0)
-        del wire.refused[append_command]
-        wire.lost = append_command
+        del wire.refused["BUS.APPEND"]
+        wire.lost = "BUS.APPEND"
         with pytest.raises(OutcomeUnknown):
             await answer.write(1)
         await answer.write(2)
-        wire.lost = append_command
+        wire.lost = "BUS.APPEND"
         await answer.pipe([3, 4])
     assert await payloads(stream) == [1, 2, 3, 4]
 
@@ -309,20 +301,20 @@ async def test_tokens_and_lease_outlast_an_outage_beyond_the_deadline():
         assert await payloads(stream) == list(range(8))
 
 
-@virtual
-@pytest.mark.parametrize("refusal", ["NOTYET upgrade", "NOPERM no", "ERR unknown command 'BUS.TAKE'"])
-async def test_by_xadd_no_attempts_are_joined_and_a_stop_is_noticed(stream, wire, refusal):
-    wire.refused["BUS.TAKE"] = refusal
-    async with stream.writer(again="restart") as answer:
-        for again in ("restart", "continue"):
-            with pytest.raises(StreamTaken, match="level 12"):
-                await answer_with(stream, ["no"], again=again)
-            wire.sent.clear()
-            await answer.write(1)
-            assert wire.sent == ["XADD"]
-        await stream.stop()
-        assert await asyncio.wait_for(answer.wait_stopped(), 2.5)
-    assert await payloads(stream) == [1, 1]
+async def test_a_user_without_the_permission_to_take_learns_what_a_writer_needs():
+    async with EmbeddedCluster(1) as cluster:
+        admin, url = cluster.connect(), (await cluster.listen()).replace("//", "//app:pw@")
+        await admin.execute("ACL", "SETUSER", "app", "on", ">pw", "~*", "+@all", "-bus.take")
+        async with riverbus.connect(url) as bus:
+            with pytest.raises(Refused, match=r"NOPERM .* the 'bus\.take' command") as refusal:
+                await answer_with(bus.stream("a"), map(pytest.fail, ["the model ran"]))
+            assert not await admin.execute("EXISTS", "stream:a")
+            advised = [word for word in str(refusal.value).split() if word.startswith("+")]
+            await admin.execute("ACL", "SETUSER", "app", "-@all", "+@connection", *advised)
+            async with bus.stream("a").writer() as answer:
+                await answer.step("reply")
+                await answer.write(1)
+        assert await payloads(admin.stream("a")) == [1]
 
 
 @virtual
@@ -347,20 +339,20 @@ async def test_a_repeated_step_is_a_restart_for_readers(stream, wire):
 
 
 @virtual
-async def test_a_refused_step_fails_the_answer(stream, append_command):
+async def test_a_refused_step_fails_the_answer(stream):
     async def loop():
         async with stream.writer() as answer:
             for number in range(2):
                 await answer.step("model")
                 await answer.append(number)
 
-    with pytest.raises(Refused, match="level 13" if append_command == "XADD" else "a name of its own"):
+    with pytest.raises(Refused, match="a name of its own"):
         await loop()
     assert await stream.how_ended() == "failed"
 
 
 @virtual
-async def test_a_job_that_may_not_create_leaves_an_absent_stream_so(stream, append_command):
+async def test_a_job_that_may_not_create_leaves_an_absent_stream_so(stream):
     with pytest.raises(StreamGone):
         await answer_with(stream, [1], create=False)
     await stream.create()
@@ -393,15 +385,14 @@ async def test_all_agree_on_a_stop_just_before_the_end(stream, fails):
 
 
 @virtual
-async def test_all_agree_on_an_answer_that_xadd_has_completed(stream, wire):
-    wire.refused["BUS.TAKE"] = "NOPERM no"
-    await answer_with(stream, [1])
-    wire.refused.clear()
+async def test_all_agree_on_an_answer_that_xadd_has_completed(bus, stream):
+    await bus.execute("XADD", stream.key, "*", "data", "1")
+    await bus.execute("BUS.CLOSE", stream.key)
     assert (await answer_with(stream, [2])).end == await stream.how_ended() == "complete"
 
 
 @virtual
-async def test_all_agree_on_an_empty_answer(stream, append_command):
+async def test_all_agree_on_an_empty_answer(stream):
     assert (await answer_with(stream, [])).end == await stream.how_ended() == "complete"
 
 

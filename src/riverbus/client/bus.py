@@ -19,7 +19,7 @@ from riverbus.client.commander import CLOSED, Commander, Retry
 from riverbus.client.connection import encode_command
 from riverbus.client.dialer import Dialer, SocketDialer
 from riverbus.client.group import Group
-from riverbus.client.history import Position, read_channel, read_history
+from riverbus.client.history import Position, read_history
 from riverbus.client.hub import Hub
 from riverbus.client.items import GapChoice, Observer, notify
 from riverbus.client.lifetime import until_loop_ends
@@ -369,8 +369,7 @@ class Bus:
 
     async def length(self, channel: Name | Channel[Any]) -> int:
         """Return the number of messages in the channel's retained history."""
-        name = name_of(channel)
-        return cast(int, await read_channel(self._commander, (b"BUS.LEN", name), (b"XLEN", name)))
+        return cast(int, await self._commander.run(encode_command(b"BUS.LEN", name_of(channel)), Retry.READ))
 
     @overload
     async def history(

@@ -69,19 +69,14 @@ end
 
 
 async def create_group(bus: Bus, channel: Name, group: Name, since: bytes) -> bool:
-    """Makes a group that gets a channel's messages, and returns False if it exists. An older node needs no CHANNEL."""
-    for option in (("CHANNEL",), ()):
-        try:
-            await bus.execute("XGROUP", "CREATE", channel, group, since, "MKSTREAM", *option, is_read=True)
-        except Refused as error:
-            if option and "unknown subcommand" in str(error).lower():
-                continue
-            if error.code != "BUSYGROUP":
-                raise
-        else:
-            return True
-        break
-    return False
+    """Makes a group that gets a channel's messages, and returns False if it exists."""
+    try:
+        await bus.execute("XGROUP", "CREATE", channel, group, since, "MKSTREAM", "CHANNEL", is_read=True)
+    except Refused as error:
+        if error.code != "BUSYGROUP":
+            raise
+        return False
+    return True
 
 
 class Group(Items[Item]):

@@ -30,17 +30,6 @@ def smaller_count(count: int, error: Refused) -> int:
     return max(1, count // _SHRINK)
 
 
-async def read_channel(commander: Commander, words: tuple[bytes, ...], as_stream: tuple[bytes, ...]) -> Any:
-    """Reads a channel whatever its rule. An older node, or an ACL from its time, allows only `as_stream`."""
-    try:
-        return await commander.run(encode_command(*words), Retry.READ)
-    except Refused as error:
-        is_unknown = "syntax error" in str(error) or "unknown command" in str(error)
-        if not is_unknown and (error.code != "NOPERM" or words[0] == as_stream[0]):
-            raise
-    return await commander.run(encode_command(*as_stream), Retry.READ)
-
-
 async def read_history(
     commander: Commander,
     channel: bytes,
@@ -65,6 +54,7 @@ async def _read_pages(
 ) -> list[Message] | None:
     """None if the last message of one page was dropped before the next page was read. In reverse that makes no hole."""
     verb, (start, end) = (b"XREVRANGE", ends[::-1]) if reverse else (b"XRANGE", ends)
+    source = () if is_stream else (b"CHANNEL",)
     found: list[Message] = []
     name, count = name_from_bytes(channel), PAGE_COUNT_FIRST
     while True:
@@ -72,10 +62,7 @@ async def _read_pages(
         overlap = 1 if found and not reverse else 0  # the last message again: if it is there, no later one is missing
         words = (verb, channel, start, end, b"COUNT", b"%d" % (wanted + overlap))
         try:
-            if is_stream:
-                entries = await commander.run(encode_command(*words), Retry.READ)
-            else:
-                entries = await read_channel(commander, (*words, b"CHANNEL"), words)
+            entries = await commander.run(encode_command(*words, *source), Retry.READ)
         except Refused as error:
             count = smaller_count(wanted, error)
             continue

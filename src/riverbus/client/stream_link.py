@@ -12,7 +12,7 @@ from riverbus.client.stream_json import failure_of
 from riverbus.client.values import Refused, StreamGone, name_of
 
 StreamEnd: TypeAlias = Literal["complete", "stopped", "failed", "cancelled", "abandoned"]
-Page: TypeAlias = dict[bytes, Any]  # a reply of BUS.READ. A node of 0.4 names neither `attempt` nor `end`
+Page: TypeAlias = dict[bytes, Any]  # a reply of BUS.READ
 
 _GROUP = b"riverbus:create"  # only XGROUP CREATE makes an empty stream without a writer
 
@@ -50,16 +50,16 @@ class StreamLink:
             raise self.absent()
         return page
 
-    async def end_of(self, page: Page, unnamed: StreamEnd) -> StreamEnd | None:
-        """Returns the end that a page has reached. Without a writer, it is a marked failure, or else `unnamed`."""
+    async def end_of(self, page: Page) -> StreamEnd | None:
+        """Returns the end that a page has reached. Without a writer, it is a marked failure, or else complete."""
         if not page[b"closed"]:
             return None
-        if page.get(b"end"):
+        if page[b"end"]:
             return cast(StreamEnd, page[b"end"].decode())
         entries = page[b"entries"] or (await self.read(b"LAST", b"1"))[b"entries"]
         failure = failure_of(entries[-1][1]) if entries else None
         if failure is None:
-            return unnamed
+            return "complete"
         return "cancelled" if failure == "cancelled" else "failed"
 
     async def close(self) -> None:

@@ -47,7 +47,7 @@ class Stream:
         ttl: float,
         shared: Callable[[], Commander],
         own: Callable[[], Commander],
-        keeper: Callable[[], LeaseKeeper] | None = None,
+        keeper: Callable[[], LeaseKeeper],
     ) -> None:
         """`shared` returns the bus's connection, `own` makes one for a reader, and `keeper` renews leases."""
         if not 0 < ttl <= STREAM_TTL_S_MAX:
@@ -114,7 +114,7 @@ class Stream:
 
         Raises `StreamGone` if the stream does not exist.
         """
-        return await self._link.end_of(await self._link.read(b"LAST", b"0"), "complete")
+        return await self._link.end_of(await self._link.read(b"LAST", b"0"))
 
     async def read(
         self, *, since: Position | None = None, last: int | None = None, on_restart: Callable[[], object] | None = None
@@ -180,7 +180,7 @@ class Cursor:
                     return None
                 raise
             if page[b"entries"] or self.is_at_end:
-                return self._messages_of(page, await self._link.end_of(page, "complete"))
+                return self._messages_of(page, await self._link.end_of(page))
             await self._wait(page[b"next"], wait_ms)
             wait_ms = min(2 * wait_ms, _WAIT_MS_MAX, ceil(self._waiter.deadline * 1000 / 2))
 

@@ -43,7 +43,6 @@ class Events(bytes):
     Ephemeral events get no ids: `first` is then ID_MIN.
     """
 
-    unnamed: Events | None = None  # the same in the format of a stream of one channel, if its name has a comma
     shard = -1  # the first reader's session finds these two out for all
     time_ms = 0  # the shard's log has come at least so far
 

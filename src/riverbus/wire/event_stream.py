@@ -112,10 +112,7 @@ class ChannelsEncoder(EventStreamEncoder):
 
     def _events(self, channel: bytes, first: MessageId, events: Sequence[tuple[Event, str]]) -> bytes:
         name = self._name_of(channel)
-        named = Events(channel, first, self._without_ids(name, events, f"{name}:"))
-        if "," in name:
-            named.unnamed = Events(channel, first, self._without_ids(name, events))
-        return named
+        return Events(channel, first, self._without_ids(name, events, f"{name}:"))
 
 
 def encoder_for(

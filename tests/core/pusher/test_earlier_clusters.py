@@ -28,7 +28,7 @@ def test_a_reader_gets_one_gap_and_then_the_new_events(monkeypatch, channels, si
     source.connect(pusher)
     new.home.settle()
     gaps = sorted(name for name, _ in source.read())
-    assert gaps == (["gap"] if len(names) == 1 else ["busy:gap", "gap", "quiet:gap"])  # the list is a name too
+    assert gaps == (["gap"] if len(names) == 1 else ["busy:gap", "quiet:gap"])
     new.say("busy live", "quiet live")
     assert [data for _, data in source.read()] == ["live"] * len(names)
 

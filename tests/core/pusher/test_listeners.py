@@ -338,15 +338,15 @@ def test_a_list_may_grow_from_one_channel_and_shrink_to_one() -> None:
     assert bus.listen("b", source.last_id).read() == [("message", "3")]
 
 
-def test_a_channel_with_a_comma_is_read_as_before_and_its_parts_stay_out_of_the_way() -> None:
+def test_a_comma_separates_names_unless_it_is_escaped() -> None:
     bus = Bus()
     plain, escaped, listed = map(bus.listen, ("a,b", "a%2Cb", "a%2Cb,b"))
     bus.say("a,b 1", "b 2")
-    assert plain.read() == [("message", "1"), ("b:message", "2")]
+    assert plain.read() == [("b:message", "2")]
     assert listed.read() == [("a,b:message", "1"), ("b:message", "2")]
     assert (escaped.read(), escaped.last_id) == ([("message", "1")], str(bus.ids("a,b")["1"]))
     bus.say("a,b 3")
-    assert bus.listen("a,b", escaped.last_id).read() == [("message", "3")]
+    assert bus.listen("a%2Cb", escaped.last_id).read() == [("message", "3")]
 
 
 def test_only_the_listed_cache_channels_are_reported_as_empty(monkeypatch) -> None:

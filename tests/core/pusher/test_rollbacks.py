@@ -141,7 +141,7 @@ def test_the_clients_of_an_edge_that_outlives_the_rollback_get_a_gap(is_lost, ne
     new.home.advance(5.0)
     new.say("a live")
     events = source.read()
-    assert gaps_in(events) == ["a:gap", "b:gap", "gap"] * is_lost
+    assert gaps_in(events) == ["a:gap", "b:gap"] * is_lost
     assert [data for name, data in events if name == "a:message"] == ["new"] * has_new + ["live"]
     assert (b"bus.gap" in client.output.data) == is_lost
     assert resume(source, new, edge.pusher) == []

@@ -85,13 +85,14 @@ async def test_private_channels_need_a_token_or_a_signature_each_and_one_refusal
             assert (answer.status_code, cause in answer.text) == (status, True), answer.text
 
 
-async def test_the_right_to_a_name_with_a_comma_opens_that_channel_as_before_and_none_of_its_parts() -> None:
+async def test_the_right_to_a_name_with_a_comma_opens_that_channel_and_none_of_its_parts() -> None:
     name = "private-a,private-b"
     async with within(30), serving(APP) as front:
         for channel in ("private-a", "private-b", name):
             front.publish(f"1:{channel}".encode(), channel.encode())
         for query in (signed(name), f"token={BACKEND.token(subscribe=name, history=name)}"):
-            assert await heard(front, f"{name}?{query}", 1) == [name]
+            assert await heard(front, f"{name.replace(',', '%2C')}?{query}", 1) == [name]
+            assert (await front.client.get(f"/sse/key/{name}?{query}")).status_code in (401, 403)
 
 
 async def test_a_revoked_token_ends_a_stream_of_several_channels(monkeypatch) -> None:

@@ -147,15 +147,14 @@ async def test_a_reader_may_not_act_as_a_writer(action):
         assert response.status_code == 403
 
 
-async def test_only_readers_that_may_be_of_the_package_0_4_get_a_failure_behind_the_mark_of_a_dead_writer():
+async def test_every_kind_of_reader_gets_one_mark_for_a_dead_writer():
     async def follow(headers):
         async with events(front, **headers) as reader:
             return [message async for data, _ in reader if isinstance(data, list) for message in data]
 
     node, browser = {"sec-fetch-mode": "cors"}, {"accept-language": "en"}
     clients = [{}, node, browser | {"accept": "text/event-stream"}, browser]
-    stored = ["Hel", {"streamError": "abandoned"}]
-    expected = [stored, [*stored, {"streamError": "failed"}]] * 2
+    expected = [["Hel", {"streamError": "abandoned"}]] * len(clients)
     async with streaming() as front:
         await take(front, writer_lease=1000)
         await write(front, 1, "Hel")

@@ -8,7 +8,6 @@ from __future__ import annotations
 import re
 import secrets
 import socket
-from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Literal, TypeAlias, cast
@@ -29,6 +28,7 @@ Again: TypeAlias = Literal["restart", "continue"] | None
 LEASE_S = LEASE_MS_DEFAULT / 1000
 LOSSES = (StreamStopped, StreamTaken, StreamFailed, StreamGone)
 _OPTIONS = 'again="restart" replaces an earlier attempt, and again="continue" goes on after its messages'
+_PERMISSIONS = "A stream writer needs access to the key, and +bus.take +bus.append +bus.step +bus.end +bus.lease"
 _UNPRINTABLE = re.compile("[^ -~]")
 _PROBES_PER_TTL = 4
 
@@ -65,6 +65,8 @@ class WriterOptions:
         """Returns the options for BUS.TAKE."""
         name = self.name or _printable(f"{socket.gethostname()} {program_name()}")
         words = [b"LEASE", milliseconds(self.lease), b"RETRY", milliseconds(self.retry_within), b"NAME", name.encode()]
+        if not self.create:
+            words.append(b"NOMKSTREAM")
         if self.from_step is not None:
             return [*words, b"AGAIN", b"step", b"STEP", step_name(self.from_step)]
         return words if self.again is None else [*words, b"AGAIN", self.again.encode()]
@@ -80,65 +82,20 @@ def step_name(name: object) -> bytes:
     )
 
 
-def lack_of_steps() -> Refused:
-    return Refused("NOTYET", "steps need a cluster at level 13, and the rights to BUS.TAKE and BUS.STEP")
-
-
-def _is_too_new(refusal: Refused) -> bool:
-    """True for the reply to an option of level 13, below that level or from a node of 0.5."""
-    return refusal.code == "NOTYET" or refusal.reason == "syntax error"
-
-
 def _printable(name: str) -> str:
     return _UNPRINTABLE.sub("?", name)[:STREAM_HEADER_BYTES_MAX]
 
 
-class WritingAttempt(ABC):
+class WritingAttempt:
     """Its caller makes one request at a time, and repeats one whose outcome is unknown before any other."""
 
-    def __init__(self, link: StreamLink, options: WriterOptions) -> None:
+    def __init__(self, link: StreamLink, options: WriterOptions, keeper: LeaseKeeper) -> None:
         self.link = link
         self.options = options
         self.commander = link.commander()
         self.number = 0
         self.end: StreamEnd | None = None
         self.idle_s = link.ttl / _PROBES_PER_TTL  # it needs a request so often
-
-    @abstractmethod
-    async def take(self, probe: Callable[[], None]) -> None:
-        """Begins the attempt. It may call `probe` whenever it doubts that it still has the stream."""
-
-    @abstractmethod
-    async def send(self, messages: Sequence[bytes], is_last: bool) -> MessageId:
-        """Stores messages, and returns the last id. Without any, it checks the stream and postpones its expiry."""
-
-    @abstractmethod
-    async def give_up(self, failure: StreamEnd) -> None:
-        """Ends the attempt by a failure, whatever became of the request before."""
-
-    @abstractmethod
-    def release(self) -> None:
-        """Stops showing that the writer is alive. Idempotent."""
-
-    async def mark_step(self, name: bytes) -> None:
-        """Marks that a step begins behind the messages so far."""
-        raise lack_of_steps()
-
-    async def read_earlier(self) -> list[Any]:
-        """Returns the payloads that the attempt continues."""
-        return []
-
-    def _ended(self, end: StreamEnd) -> Exception:
-        """Notes an end that this writer has not asked for, and returns its error."""
-        self.end = end
-        if end in FAILURES:
-            return StreamFailed(f"{self.link.name} is incomplete: the bus has ended this attempt as {end}")
-        return StreamStopped(f"{self.link.name} was closed")
-
-
-class LeasedAttempt(WritingAttempt):
-    def __init__(self, link: StreamLink, options: WriterOptions, keeper: LeaseKeeper) -> None:
-        super().__init__(link, options)
         self._keeper = keeper
         self._id = secrets.token_urlsafe(12).encode()
         self._tenant: Tenant | None = None
@@ -146,11 +103,17 @@ class LeasedAttempt(WritingAttempt):
         self._earlier_count = 0
 
     async def take(self, probe: Callable[[], None]) -> None:
+        """Begins the attempt. `probe` is called whenever the attempt may have lost the stream."""
         link = self.link
         tenant = self._tenant = Tenant(self._id, link.key, self.options.lease, probe)
         lease = self._keeper.enter(tenant)
         options = b"TTL", milliseconds(link.ttl), *self.options.words()
-        reply = await self._ask_to_take(b"BUS.TAKE", link.key, self._id, lease, *options)
+        try:
+            reply = await link.run(Retry.ONCE, b"BUS.TAKE", link.key, self._id, lease, *options)
+        except Refused as refusal:
+            if refusal.code == "NOPERM":
+                raise Refused(refusal.code, f"{refusal.reason}. {_PERMISSIONS}") from None
+            raise
         self.number = reply[b"attempt"]
         outcome = reply[b"outcome"].decode()
         if outcome == "taken" or outcome in FAILURES:
@@ -163,6 +126,7 @@ class LeasedAttempt(WritingAttempt):
             self._earlier_count = reply[b"messages"]
 
     async def read_earlier(self) -> list[Any]:
+        """Returns the payloads that the attempt continues."""
         payloads: list[Any] = []
         after = ID_MIN.to_bytes()
         while len(payloads) < self._earlier_count:
@@ -178,6 +142,7 @@ class LeasedAttempt(WritingAttempt):
         return payloads
 
     async def send(self, messages: Sequence[bytes], is_last: bool) -> MessageId:
+        """Stores messages, and returns the last id. Without any, it checks the stream and postpones its expiry."""
         if is_last:
             last_id = await self._request(b"BUS.END", b"complete", *messages)
             self.end = "complete"
@@ -188,30 +153,20 @@ class LeasedAttempt(WritingAttempt):
         return last_id
 
     async def mark_step(self, name: bytes) -> None:
+        """Marks that a step begins after the messages sent so far."""
         await self._request(b"BUS.STEP", name)
         self._next_request += 1
 
     async def give_up(self, failure: StreamEnd) -> None:
+        """Ends the attempt with a failure, whatever the outcome of the previous request."""
         await self._request(b"BUS.END", failure.encode())
         self.end = failure
 
     def release(self) -> None:
+        """Stops renewing the lease for this writer. Idempotent."""
         if self._tenant is not None:
             self._keeper.leave(self._tenant)
             self._tenant = None
-
-    async def _ask_to_take(self, *words: bytes) -> Any:
-        """Returns the reply to a take. Below level 13, a read before it checks that the stream exists."""
-        conditions = () if self.options.create else (b"NOMKSTREAM",)
-        try:
-            return await self.link.run(Retry.ONCE, *words, *conditions)
-        except Refused as refusal:
-            if _is_too_new(refusal) and self.options.from_step is not None:
-                raise lack_of_steps() from None
-            if not _is_too_new(refusal) or not conditions:
-                raise
-        await self.link.read(b"LAST", b"0")
-        return await self.link.run(Retry.ONCE, *words)
 
     async def _request(self, name: bytes, *words: bytes) -> MessageId:
         command = encode_command(name, self.link.key, self._id, b"%d" % self.number, b"%d" % self._next_request, *words)
@@ -235,4 +190,7 @@ class LeasedAttempt(WritingAttempt):
         if outcome == "lost":
             self.end = "failed"
             return StreamFailed(f"{self.link.name} is incomplete: the bus has lost messages, as after a restore")
-        return self._ended(cast(StreamEnd, outcome))
+        self.end = cast(StreamEnd, outcome)
+        if outcome in FAILURES:
+            return StreamFailed(f"{self.link.name} is incomplete: the bus has ended this attempt as {outcome}")
+        return StreamStopped(f"{self.link.name} was closed")

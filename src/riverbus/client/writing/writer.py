@@ -12,12 +12,11 @@ from typing import Any, Protocol, Self
 from riverbus.client.framework_json import is_terminator
 from riverbus.client.stream_json import json_of
 from riverbus.client.stream_link import StreamEnd, StreamLink
-from riverbus.client.values import Refused, StreamStopped, limited
-from riverbus.client.writing.attempt import LeasedAttempt, WriterOptions, step_name
+from riverbus.client.values import StreamStopped, limited
+from riverbus.client.writing.attempt import WriterOptions, WritingAttempt, step_name
 from riverbus.client.writing.leases import LeaseKeeper
 from riverbus.client.writing.piping import Append, Model, ModelStopper, close_model, feed
 from riverbus.client.writing.sender import BatchSender
-from riverbus.client.writing.xadd_attempt import XaddAttempt, needs_xadd
 from riverbus.limits import MESSAGE_BYTES_MAX
 from riverbus.messages import BusError, MessageId
 
@@ -30,7 +29,7 @@ class _Writable(Protocol):
     """What a writer needs of its `Stream`."""
 
     _link: StreamLink
-    _keeper: Callable[[], LeaseKeeper] | None
+    _keeper: Callable[[], LeaseKeeper]
 
 
 class StreamWriter:
@@ -235,16 +234,7 @@ class StreamWriter:
             interrupting.cancel()
 
     async def _take(self) -> None:
-        link, keeper = self._stream._link, self._stream._keeper
-        try:
-            if keeper is not None:
-                return await self._begin(LeasedAttempt(link, self._options, keeper()))
-        except Refused as refusal:
-            if not needs_xadd(refusal):
-                raise
-        return await self._begin(XaddAttempt(link, self._options))
-
-    async def _begin(self, attempt: LeasedAttempt | XaddAttempt) -> None:
+        attempt = WritingAttempt(self._stream._link, self._options, self._stream._keeper())
         self._sender = BatchSender(attempt, self._is_over)
         try:
             await self._sender.take()

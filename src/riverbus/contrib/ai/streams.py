@@ -71,7 +71,7 @@ async def read_state(stream: Stream) -> Contents | None:
     page = await _maybe_page(stream, b"LAST", b"0")
     if page is None:
         return None
-    end = await stream._link.end_of(page, "complete")
+    end = await stream._link.end_of(page)
     return Contents(page[b"incarnation"], page.get(b"attempt", 0), end, page[b"next"])
 
 

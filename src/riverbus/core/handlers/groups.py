@@ -15,11 +15,10 @@ from __future__ import annotations
 
 from typing import Self
 
-from riverbus.commands import ChannelGroupCreate, XGroupCreate, XInfoGroups, XReadGroup
+from riverbus.commands import XInfoGroups, XReadGroup
 from riverbus.core.handlers.blocking import BlockingWrite
 from riverbus.core.handlers.parts import bounded, by_shard, put_together
 from riverbus.core.handlers.reads import query
-from riverbus.core.handlers.streams import expects_one_log
 from riverbus.core.loop.cold_reads import STUCK, STUCK_REPLY
 from riverbus.core.loop.steps import NOTHING
 from riverbus.core.ports.queries import StreamLastId
@@ -30,13 +29,6 @@ from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.writing import write_to
 from riverbus.limits import QUANTUM_US
 from riverbus.messages import NULL_ARRAY, BusError, ErrorReply, MessageId, OutcomeUnknown, Reply
-
-
-def create(session: Session, command: XGroupCreate | ChannelGroupCreate) -> Reply:
-    """Submits XGROUP CREATE, for the stream or for the channel of that name."""
-    is_on_channel = type(command) is ChannelGroupCreate or expects_one_log(session, command.key)
-    kind = ChannelGroupCreate if is_on_channel else XGroupCreate
-    return write_to(session, None, kind(*command))
 
 
 def xreadgroup(session: Session, command: XReadGroup) -> Reply:

@@ -10,11 +10,10 @@ The size of a reply is limited. If a reply would exceed the limit, the client re
 from __future__ import annotations
 
 from riverbus._native import Channel
-from riverbus.commands import BusLen, BusRead, ChannelRange, Type, XLen, XRange
-from riverbus.core.handlers.reads import NO_KEY, query, read_keys
+from riverbus.commands import BusLen, BusRead, ChannelRange, XLen, XRange
+from riverbus.core.handlers.reads import query, read_keys
 from riverbus.core.local.state import LocalState, machine_of
 from riverbus.core.loop.steps import LazyArray, streamed
-from riverbus.core.model.rules import APART
 from riverbus.core.ports.queries import ReadStream
 from riverbus.core.sessions.long_replies import CHUNK_BYTES
 from riverbus.core.sessions.session import Session
@@ -40,27 +39,6 @@ def entries_of(session: Session, view: View, first: MessageId, last: MessageId, 
         chunk if isinstance(chunk, int) else [_new(EntryRun, (id_, kind, [body])) for id_, kind, body in chunk]
         for chunk in view.pages(session.registry.reads.volume, first, last, limit, reverse)
     )
-
-
-def expects_one_log(session: Session, name: bytes) -> bool:
-    """True if the client takes this name's stream and channel for one, although a rule keeps them apart.
-
-    The Python client 0.1 knows no CHANNEL: its stream commands are meant for the channel, whatever the rule.
-    That holds only if its user has permission for the channel.
-    """
-    view = session.backend.view
-    if not is_client_0_1(session) or view.rule_of(name).streams_at(view.level) != APART:
-        return False
-    return session.rights is None or session.rights.may_hear("channel", name)
-
-
-def is_client_0_1(session: Session) -> bool:
-    library = session.library
-    return library.get("lib-name") == b"riverbus" and library.get("lib-ver", b"").startswith(b"0.1.")
-
-
-def _reads_channel(session: Session, name: bytes) -> bool:
-    return expects_one_log(session, name) and query(session, name, Type(name)) == NO_KEY
 
 
 def history_of(state: LocalState, name: bytes) -> View | ErrorReply | None:
@@ -94,10 +72,9 @@ def xrange(session: Session, command: XRange | ChannelRange) -> Reply:
     def produce() -> Reply:
         if is_of_channel and limit == 0:
             return []
-        reads_channel = is_of_channel or _reads_channel(session, name)
         state = session.registry.replicas
         assert isinstance(state, LocalState)
-        view = _channel_history(session, name) if reads_channel else history_of(state, name)
+        view = _channel_history(session, name) if is_of_channel else history_of(state, name)
         if not isinstance(view, View):
             return view or []
         if limit == 0:
@@ -111,7 +88,7 @@ def xlen(session: Session, command: XLen | BusLen) -> Reply:
     name = command.channel
 
     def produce() -> Reply:
-        if type(command) is XLen and not _reads_channel(session, name):
+        if type(command) is XLen:
             return query(session, name, command)
         view = _channel_history(session, name)
         return 0 if view is None else visible_length(view.channel, view.cut_ms)

@@ -60,14 +60,9 @@ class Credentials(NamedTuple):
 
 
 class Admitted(NamedTuple):
-    """The names that a reader gets, each with its grant if it needs one.
-
-    A comma is legal in a name, so `a,b` may also mean one channel. That is `whole`. It is read too, and its events have
-    the format of a stream of one channel.
-    """
+    """The names that a reader gets, each with its grant if it needs one."""
 
     grants: dict[str, Grant | None]
-    whole: str | None = None
     signed_id: str = ""  # the reader's last ID, if a stream of one private channel has issued it
 
     def needs_admissions(self) -> int:
@@ -81,8 +76,6 @@ def admit(tokens: Tokens, app: App, names: Sequence[str], given: Credentials, no
     Raises BadRequest if any is refused.
     """
     access = partial(subscribing.stream_access, tokens, app, bearer=given.bearer, now_s=now_s)
-    whole = ",".join(names)
-    of_whole = access(whole, given.query)
     if len(names) > 1:
         _check_list(app, names)
     private = [name for name in names if subscribing.is_private(name)]
@@ -92,15 +85,10 @@ def admit(tokens: Tokens, app: App, names: Sequence[str], given: Credentials, no
     for name in names:
         query = {**given.query, "auth": signatures.get(name, "")} if signatures else given.query
         found = access(name, query)
-        if not isinstance(found, Reason):
-            allowed[name] = found
-        elif not allowed and not isinstance(of_whole, Reason):  # the backend has meant one channel
-            return Admitted({whole: of_whole})
-        else:
+        if isinstance(found, Reason):
             raise BadRequest(found if len(names) == 1 else found.about(name))
-    if len(names) == 1 or isinstance(of_whole, Reason):
-        return Admitted(allowed)
-    return Admitted({**allowed, whole: of_whole}, whole)
+        allowed[name] = found
+    return Admitted(allowed)
 
 
 def check_removals(table: Revocations, channels: Admitted) -> None:
@@ -111,7 +99,7 @@ def check_removals(table: Revocations, channels: Admitted) -> None:
     for name, grant in channels.grants.items():
         if reason := grants.outdated_reason(table, grant, name):
             raise BadRequest(reason)
-    names = [name for name in channels.grants if name != channels.whole]
+    names = list(channels.grants)
     if all(grants.is_removed(table, channels.grants[name], name) for name in names):
         raise BadRequest(Cause.USER_REMOVED(channel=names[0]))
 
@@ -161,7 +149,6 @@ class WebListener(WebSession):
         "_has_ids",
         "_late_at",
         "_waiting",
-        "_whole",
         "position",
     )
 
@@ -171,7 +158,6 @@ class WebListener(WebSession):
         self._waiting: list[Join] = []  # the next one is last. It leaves when it has begun
         self._began: dict[int, int] = {}  # by shard: the time of the request, if there are several channels
         self._admissions: dict[str, Admission | None] = {}  # of its restricted channels. None: it has not begun
-        self._whole = b""
         self._confirmation = b""
         self._has_ids = False  # the first id is taken
         self._late_at = -1  # this output has events that came while a channel lagged
@@ -205,8 +191,6 @@ class WebListener(WebSession):
             shards = sorted({self.backend.shard_of(self.app.prefix + name.encode()) for name in channels.grants})
             self.position = Position(applied := self._applied_times(shards))
             self._began = {shard: max(applied[shard], self.backend.time_ms(shard)) for shard in shards}
-        if channels.whole is not None:
-            self._whole = self.app.prefix + channels.whole.encode()
         unproven = [self.app.prefix + wanted.channel.encode() for wanted in self._waiting if wanted.floor is None]
         if unproven:  # a lagging process would deliver events from before the request
             self.is_joining = True
@@ -278,14 +262,6 @@ class WebListener(WebSession):
             return None
         return MessageId(self._began[shard], SEQ_MAX)
 
-    def on_cache_miss(self, channel: bytes) -> None:
-        """Reports an empty cache channel, unless it is the request's whole list of channels read as one name.
-
-        Most likely the backend knows no channel of that name.
-        """
-        if channel != self._whole:
-            super().on_cache_miss(channel)
-
     def resume(self) -> None:
         """Subscribes to the channels that still wait, and then continues the subscriber's other work.
 
@@ -331,8 +307,7 @@ class WebListener(WebSession):
             self.end_access(OUTDATED)
             return
         super().withdraw(scope)
-        has_channels = self._waiting or self.subscribed["bus"].keys() - {self._whole}
-        if not has_channels:
+        if not self._waiting and not self.subscribed["bus"]:
             self.end_access(OUTDATED)
 
     def notify_removed(self, name: str) -> None:
@@ -384,7 +359,7 @@ class WebListener(WebSession):
         if not isinstance(frames, Events):
             assert isinstance(frames, _Mark)
             return self._take_mark(position, frames)
-        events = (frames.channel == self._whole and frames.unnamed) or frames
+        events = frames
         if not events.ids:
             return bytes(events)
         if events.shard < 0:

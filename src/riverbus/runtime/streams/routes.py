@@ -57,7 +57,6 @@ from riverbus.runtime.streams.writers import Renewals, response_of
 from riverbus.runtime.turn import Core, Turn
 from riverbus.wire import event_stream
 from riverbus.wire.streams import requests, writers
-from riverbus.wire.streams.old_readers import OldReaderEncoder, may_be_old_reader, with_known_failure
 from riverbus.wire.streams.pages import PageEncoder
 from riverbus.wire.streams.requests import ENDED
 
@@ -71,7 +70,6 @@ _DESTINATIONS = (b"empty", b"document")  # of `fetch` and `EventSource`; and of 
 # How long an `EventSource` waits before it comes back, each for its own time. The first may interrupt an answer.
 _RESUME_MS, _REFUSED_MS = (100, 500), (1000, 3000)
 _ENCODER = PageEncoder("streams")
-_OLD_READER_ENCODER = OldReaderEncoder("streams of old readers")
 _SHARED_MAX = 32
 _IN_PATHS = "/%:@!$&'()*+,;="
 _DONE = StreamVerdict.DONE  # an enum lookup takes as long as a call
@@ -380,12 +378,9 @@ class _Get:
             request.begin(response.status, response.lines(request))  # without a length, which would be that of GET
             request.finish()
             return
-        is_abandoned = page.facts is not None and page.facts.end == "abandoned"
-        needs_old_mark = is_abandoned and not self._mode and may_be_old_reader(request.headers)  # it makes no long poll
-        asked = id(page), self._cursor, self._has_tag, needs_old_mark
+        asked = id(page), self._cursor, self._has_tag
         if shared is None or (response := shared.get(asked)) is None:
-            shown = with_known_failure(page) if needs_old_mark else page
-            response = responses.of_page(key, shown, self._cursor, self._has_tag)
+            response = responses.of_page(key, page, self._cursor, self._has_tag)
             if shared is not None and len(shared) < _SHARED_MAX:
                 shared[asked] = response
         if b"if-none-match" in request.headers:
@@ -425,9 +420,8 @@ class _Get:
         request.keep_alive = False
         request.begin(200, responses.of_events(page.facts).lines(request))
         request.write(event_stream.retry(randrange(*_RESUME_MS))[:-1])  # a line of the first event, not an event
-        encoder = _OLD_READER_ENCODER if may_be_old_reader(request.headers) else _ENCODER
         self._connection = self._routes.server.take_over(request)
-        return self._connection, encoder
+        return self._connection, _ENCODER
 
     def on_session(self, session: WebSession) -> None:
         self._connection.session = session

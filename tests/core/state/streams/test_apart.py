@@ -141,18 +141,6 @@ async def test_the_python_client_reads_the_channel():
             assert [(await anext(jobs)).payload for _ in range(2)] == [b"x", b"y"]
 
 
-@pytest.mark.parametrize(
-    ("library", "version", "count"), [("riverbus", "0.1.0", 1), ("riverbus", "0.10.0", 0), ("other", "0.1.0", 0)]
-)
-def test_the_python_client_0_1_reads_the_channel_with_stream_commands(library, version, count):
-    client = FakeNode().connect()
-    run(client, f"CLIENT SETINFO LIB-NAME {library}", f"CLIENT SETINFO LIB-VER {version}", "PUBLISH k x")
-    assert run(client, "XLEN k") == len(run(client, "XRANGE k - +")) == len(run(client, "XREVRANGE k + -")) == count
-    run(client, "XGROUP CREATE k g 0 MKSTREAM", "PUBLISH k y", "XREADGROUP GROUP g c STREAMS k >")
-    assert run(client, "XPENDING k g")[0] == 2 * count
-    assert run(client, "XADD stream * f a", "XLEN stream") == 1
-
-
 AS_IN_REDIS = [
     *["PUBLISH {k} x", "XADD {k} {n}-1 f a", "XADD {k} MAXLEN 2 {n}-* f a"] * 3,
     *["XADD {k} NOMKSTREAM 5-5 f a", "XLEN {k}", "XRANGE {k} - +", "XREAD STREAMS {k} 0", "XTRIM {k} MAXLEN 1"],

@@ -35,7 +35,6 @@ from riverbus.core.handlers.listings import as_listing
 from riverbus.core.handlers.parts import COUNTED, SEEDED, bounded
 from riverbus.core.handlers.scripting.jobs import SlowReason
 from riverbus.core.handlers.scripting.sources import script_of
-from riverbus.core.handlers.streams import is_client_0_1
 from riverbus.core.model.known_scripts import SCRIPTS_SHARD
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.interfaces import Script
@@ -77,7 +76,7 @@ class GatheredPipeline:
         self._database = session.database
         self._sequencing: Sequencing | None = session.pipeline.sequencing
         self._sent_sources: set[bytes] = set()
-        self._may_mix = may_mix and not is_client_0_1(session)
+        self._may_mix = may_mix
         self._multi_at: int | None = None  # of the open transaction
         self._checks_pops = len(session.registry.blocked.waiting) > 0 or bool(session.registry.blocked.claims.newest)
         self._fed: dict[bytes, bool] = {}  # written keys for which pops wait. True: by scripts only
