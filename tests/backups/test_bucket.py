@@ -172,11 +172,11 @@ def test_two_runs_at_once_leave_a_good_backup(settings, monkeypatch, step):
 @pytest.mark.parametrize(
     ("mistake", "said"),
     [
-        ({"secret_key": "wrong-key"}, "secret_key is not the one"),
-        ({"access_key": "wrong-key"}, "access_key is not known"),
+        ({"secret_key": "wrong-key"}, "secret_key does not match"),
+        ({"access_key": "wrong-key"}, "access_key is unknown"),
         ({"secret_key": ""}, "must be set"),
         ({"to": "s3://absent/site"}, "the bucket does not exist"),
-        ({"to": "s3://a b"}, "valid name"),
+        ({"to": "s3://a b"}, "valid bucket name"),
     ],
 )
 def test_a_mistake_is_named_without_secrets(settings, mistake, said):
@@ -191,7 +191,7 @@ def test_an_endpoint_that_hangs_or_is_down_is_named(settings, monkeypatch):
     monkeypatch.setattr(limits, "S3_PROBE_TIMEOUT_S", 0.05)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         settings = replace(settings, endpoint=f"http://127.0.0.1:{silent.getsockname()[1]}")
-        with pytest.raises(BackupError, match=f"{settings.endpoint}: it does not answer"):
+        with pytest.raises(BackupError, match=f"{settings.endpoint}: the request timed out"):
             put(settings)
-    with pytest.raises(BackupError, match="no connection"):
+    with pytest.raises(BackupError, match="cannot connect"):
         put(settings)

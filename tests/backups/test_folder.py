@@ -48,7 +48,7 @@ def test_two_weeks_of_backups_leave_the_node_its_room(settings, disk, used, need
         stored = put(settings, day=day, size=7 * PERCENT)
     assert days(settings) == list(range(15 - kept, 15))
     assert disk.least >= settings.node_bytes + disk.total // 8
-    assert "1 went early" in stored.warnings[0]
+    assert "1 deleted early" in stored.warnings[0]
 
 
 def test_without_room_the_new_backup_fails_and_the_newest_good_one_stays(settings, disk, tmp_path):
@@ -56,7 +56,7 @@ def test_without_room_the_new_backup_fails_and_the_newest_good_one_stays(setting
     put(settings, size=7 * PERCENT)
     before = set(tmp_path.iterdir())
     disk.used = 62 * PERCENT
-    with pytest.raises(BackupError, match="no room"):
+    with pytest.raises(BackupError, match="too little space"):
         put(settings, day=1, size=7 * PERCENT)
     assert set(tmp_path.iterdir()) == before
 
@@ -99,7 +99,7 @@ def test_backups_expire_by_age_whatever_the_clock_does(settings, taken, kept):
 def test_what_does_not_read_back_is_not_kept_and_expires_nothing(settings, monkeypatch):
     settings = replace(settings, keep_ms=1)
     put(settings)
-    with pytest.raises(BadBackup, match="cut off"):
+    with pytest.raises(BadBackup, match="truncated"):
         put(settings, source=io.BytesIO(plain(day=1)[:-1]))
     write = Folder.write
     monkeypatch.setattr(
@@ -172,6 +172,6 @@ def test_an_unencrypted_backup_after_an_encrypted_one_is_a_warning(settings):
 def test_the_first_backup_with_another_passphrase_is_a_warning_and_expires_nothing(settings):
     put(replace(settings, passphrase="sesame"))
     mistyped = replace(settings, passphrase="sesmae", keep_last=1)
-    assert "does not open" in put(mistyped, day=1).warnings[0]
+    assert "does not decrypt" in put(mistyped, day=1).warnings[0]
     assert days(settings) == [0, 1]
     assert put(mistyped, day=2).warnings == []

@@ -45,7 +45,7 @@ def test_the_first_encrypted_format_stays_readable_however_an_accent_is_typed():
 
 @pytest.mark.parametrize("end", [8, 30, HEAD, HEAD + 5, HEAD + MESSAGE, HEAD + 3 * MESSAGE, -1])
 def test_a_cut_is_detected(sealed, end):
-    with pytest.raises(BadBackup, match="cut off"):
+    with pytest.raises(BadBackup, match="truncated"):
         unpack(sealed[:end])
 
 
@@ -56,7 +56,7 @@ def test_changed_missing_and_added_bytes_are_detected(sealed):
             unpack(data)
 
 
-@pytest.mark.parametrize(("passphrase", "said"), [("", "must be set"), ("barley", "is not the one")])
+@pytest.mark.parametrize(("passphrase", "said"), [("", "must be set"), ("barley", "is wrong for this backup")])
 def test_a_missing_or_wrong_passphrase_is_named(sealed, passphrase, said):
     with pytest.raises(BadBackup, match=said):
         unpack(sealed, passphrase)

@@ -125,7 +125,7 @@ def test_backups_with_the_bucket_in_their_keys_are_found_and_expire(s3, settings
 
 
 def test_a_bucket_that_only_the_endpoint_names_is_explained(s3, settings):
-    with pytest.raises(BackupError, match="seems to name a bucket"):
+    with pytest.raises(BackupError, match="seems to include a bucket name"):
         put(replace(settings, to="s3://site", endpoint=f"{s3.url}/{BUCKET}"))
 
 

@@ -56,5 +56,5 @@ async def test_the_last_report_names_what_is_missing_and_the_exit_code_is_1(ther
         said = (await process.communicate())[0].decode()
     assert process.returncode == 1
     assert "to Riverbus 1 message" in said
-    assert "Redis can go: nothing came from it for 0" in said
+    assert "Redis can go: it has been idle for 0" in said
     assert "missing at Riverbus: big: 1 refused: " in said

@@ -192,7 +192,7 @@ async def test_wrong_servers_and_a_second_bridge_of_another_name_are_refused(the
         async with there.bridge(redis=plan.riverbus):
             pass
     async with there.bridge(name="one"):
-        with pytest.raises(ValueError, match="'one' is between these servers already"):
+        with pytest.raises(ValueError, match="'one' already connects these servers"):
             async with there.bridge(name="two"):
                 pass
     with pytest.raises(BusError, match="Riverbus: this server is not a Riverbus node"):
@@ -227,7 +227,7 @@ async def test_a_second_bridge_waits_and_takes_over_without_a_loss(there: Scene)
     async with there.bridge(name="pair") as first, there.bridge(name="pair") as second:
         async with there.publishing("pair") as times:
             await new.wait(100)
-            assert "another bridge is at work" in second.report()["problems"][0]
+            assert "another bridge is running" in second.report()["problems"][0]
             first.stop()
             await until(lambda: not second.report()["problems"], "the second one has taken over")
             await new.wait(len(new.heard) + 100)

@@ -15,7 +15,7 @@ from tests.bridge.scene import Listener, Scene
 async def test_a_prepared_name_gets_what_was_published_since(there: Scene) -> None:
     riverbus = parse_url(there.urls[1])
     movers = [parse_mover("durable:billing=orders.*")]
-    with pytest.raises(NotAccepted, match="no bridge is at work"):
+    with pytest.raises(NotAccepted, match="no bridge is running"):
         await prepare(riverbus, "prepared", movers)
     new = await there.listen(there.new)
     async with there.bridge(name="prepared"):

@@ -96,7 +96,7 @@ def test_a_file_that_is_no_whole_backup_is_refused_with_its_fault(command: tuple
     places = {"FILE": str(file), "NEW": str(tmp_path / "new")}
     os.truncate(file, file.stat().st_size - 1)
     refused = riverbus(*(places.get(word, word) for word in command), code=1)
-    assert b"cut off after" in refused.stderr
+    assert b"truncated after" in refused.stderr
     assert [path.name for path in tmp_path.iterdir()] == ["file"]
 
 

@@ -34,7 +34,7 @@ def answer(node: str, path: str) -> object:
     if path == "/readyz":
         return {"ready": len(linked) > 1, "reasons": MACHINES[node].unready}
     if path == "/members":
-        trouble = "" if len(linked) > 1 else "too many voters are out of reach"
+        trouble = "" if len(linked) > 1 else "too many voters are unreachable"
         settled = {"version": 1, "shards": 8, "shards_done": 8, "refused": "", "is_removed": False, "lacks": []}
         return {**settled, "members": [], "trouble": trouble}
     topic = path.removeprefix("/api/").partition("?")[0]

@@ -42,9 +42,9 @@ def facts(data: Path) -> tuple[Any, Any]:
     ("words", "code", "said"),
     [
         ("member add", 2, "must be given, as in: riverbus member add 4"),
-        ("member add four", 2, "a node must be a number, got 'four'; name nodes as in: 2 3"),
+        ("member add four", 2, "a node must be a number, got 'four'; list the nodes like this: 2 3"),
         ("member remove 1,x", 2, "a node must be a number, got 'x'"),
-        ("member remove 2.1", 2, "this is a disk of node 2: say 2"),
+        ("member remove 2.1", 2, "this names a disk of node 2: use 2"),
         ("drain 1 --wait 1s --admin 127.0.0.1", 2, "must be HOST:PORT, got '127.0.0.1'"),
         ("drain all", 2, "a node must be a number, got 'all'"),
         ("drain 1,2", 2, "must be given exactly one node, got '1,2'"),
@@ -56,11 +56,11 @@ def facts(data: Path) -> tuple[Any, Any]:
         ("member remove 1", 1, "node 1 is the last voter: add another node first, with `riverbus member add`"),
         ("member remove 1 9", 1, "node 1 is the last voter"),
         ("member remove 9", 1, "there is no node 9: the cluster has 1"),
-        ("member replace 1", 1, "node 1 is in reach, so its disk is not lost: stop the node first"),
+        ("member replace 1", 1, "node 1 is reachable, so its disk is not lost: stop the node first"),
         ("member promote 9", 1, "there is no node 9: the cluster has 1"),
         ("member demote 1", 1, "node 1 is the last voter"),
         ("member demote 1 --learner", 2, "--learner must come with add, got demote"),
-        ("drain 1", 1, "node 1 is the last one that may lead: add another node first"),
+        ("drain 1", 1, "node 1 is the last node that can be a leader: add another node first"),
         ("transfer 8 1", 1, "there is no shard 8: the cluster has only 0"),
         ("transfer 0 9", 1, "there is no node 9"),
         ("transfer 0 first", 2, "must be a number or auto, got 'first'"),
@@ -83,9 +83,9 @@ def test_the_list_shows_what_transfer_has_decided(data: Path) -> None:
         assert done.exit_code == 0, done.output
         return done.output
 
-    assert "node 1 is to lead shard 0: `riverbus transfer 0 auto` ends that" in said("transfer 0 1")
-    assert "is to lead" in said("member list")
-    assert "is to lead" not in said("transfer 0 auto")
+    assert "node 1 is the preferred leader of shard 0: to undo, run `riverbus transfer 0 auto`" in said("transfer 0 1")
+    assert "is the preferred leader" in said("member list")
+    assert "is the preferred leader" not in said("transfer 0 auto")
 
 
 def test_status_asks_the_socket_in_a_data_directory_as_the_other_commands_do(
@@ -103,7 +103,7 @@ def test_a_command_waits_for_the_nodes_that_it_names_and_not_for_others_that_are
 
     code, text = ended("member add 9 --wait 0s")
     assert code == 3
-    assert "node 9 is invited: `riverbus member remove 9` takes that back" in text
+    assert "node 9 is invited: to cancel, run `riverbus member remove 9`" in text
     assert ended("member promote 1 --wait 5s")[0] == 0
     assert ended("member remove 9 --wait 5s")[0] == 0
 
@@ -122,8 +122,8 @@ def test_a_node_that_is_asked_to_remove_itself_may_stop_before_it_has_told_that_
     monkeypatch.setattr("riverbus.cli.admin_client.ask", ask)
     monkeypatch.setattr("riverbus.cli.admin_client.POLL_S", 0)
     done = CliRunner().invoke(app, ["member", "remove", "1", "2"])
-    assert (done.exit_code, "5 of 8 shards have followed\n" in done.output) == (0, True), done.output
-    assert "the node that was asked is no member any more" in done.output
+    assert (done.exit_code, "5 of 8 shards have applied the change\n" in done.output) == (0, True), done.output
+    assert "the queried node is no longer a member" in done.output
 
 
 @pytest.mark.parametrize(("third", "is_warned"), [("learner", True), ("invited", False)])
@@ -133,7 +133,7 @@ def test_an_even_number_of_voters_is_named_unless_a_node_is_still_to_come(
     seen = MEMBERSHIP | {"members": [MEMBER | {"wants": each} for each in ("voter", "voter", third)]}
     monkeypatch.setattr("riverbus.cli.admin_client.ask", lambda *_: (200, seen))
     said = CliRunner().invoke(app, ["member", "replace", "3", "--wait", "0s"]).output
-    assert ("2 voters survive the loss of 0" in said) == is_warned, said
+    assert ("2 voters tolerate the loss of 0" in said) == is_warned, said
 
 
 def test_who_has_given_no_token_is_told_how_to_give_it(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -118,7 +118,7 @@ def test_a_database_that_is_away_is_waited_for_and_its_password_is_not_shown(tmp
             away = f"{scheme}://ann:{PASSWORD}@127.0.0.1:{free_listeners()['resp']}/shop"
             assert PASSWORD not in outbox("status", away, code=1)
             with started("outbox", away, "--url", url) as relay:
-                log = log_until(relay, "the database fails")
+                log = log_until(relay, "the database request failed")
                 assert stop(relay, signal.SIGINT) == 0
                 assert PASSWORD not in log + relay.stdout.read().decode()
                 assert "--app" not in log
@@ -131,7 +131,7 @@ def test_a_relay_waits_for_the_bus_publishes_and_ends_at_sigterm(tmp_path, datab
     words = "outbox", "--url", url, "--app", "7", database
     execute(database, SEND)
     with started(*words) as relay, started(*words) as impatient:
-        assert "of-the-bus" not in log_until(impatient, "the bus fails")
+        assert "of-the-bus" not in log_until(impatient, "the bus request failed")
         assert stop(impatient) == 0
         assert b"Traceback" not in impatient.stdout.read()
         with serving(tmp_path / "data", config, ports=ports), redis.Redis.from_url(url) as client:
@@ -152,7 +152,7 @@ def test_a_wrong_login_and_a_wrong_or_forgotten_app_are_reported(tmp_path, datab
         assert b"WRONGPASS" in riverbus(*words, "--password=wrong", code=1).stderr
         assert b"there is no app 8" in riverbus(*words, "--password=of-the-bus", "--app=8", code=1).stderr
         with started(*words, "--password=of-the-bus") as relay:
-            assert b"Give --app ID" in read_line(relay)
+            assert b"Pass --app ID" in read_line(relay)
         assert b"no relay has run yet" in riverbus("outbox", "status", database).stdout
 
 
@@ -161,6 +161,6 @@ def test_a_relay_reads_the_file_with_its_url_again(tmp_path, database):
     file = tmp_path / "url"
     file.write_text(f"sqlite:///{tmp_path}/missing.db\n")
     with node(tmp_path / "data") as (url, _), started("outbox", "--url", url, "--database-file", str(file)) as relay:
-        log_until(relay, "the database fails")
+        log_until(relay, "the database request failed")
         file.write_text(f"{database}\n")
         assert "is running" in log_until(relay, "is running")

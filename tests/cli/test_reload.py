@@ -34,7 +34,7 @@ def test_users_rules_and_limits_are_taken_while_the_node_runs(tmp_path: Path) ->
 
         file.write_text(NEW)
         process.send_signal(signal.SIGHUP)
-        while b"the configuration was read again" not in (line := read_line(process)):
+        while b"the configuration was reloaded" not in (line := read_line(process)):
             pass
         assert all(name in line for name in (b"history.count", b"[[user]]", b"node.leave"))
         assert redis.Redis(port=ports["resp"], username="ann", password="two").ping()

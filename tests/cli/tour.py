@@ -64,7 +64,7 @@ class Tour:
         schema = await self.run("outbox schema sqlite")
         with closing(sqlite3.connect(file)) as database:
             database.executescript(schema.decode())
-        await self.run("outbox reset", url, shows="load again")
+        await self.run("outbox reset", url, shows="will reload")
         await self.run("outbox retry", url, shows="again: 0")
         await asyncio.to_thread(self._relay, url)
         await self.run("outbox status", url, shows="waiting: 0")

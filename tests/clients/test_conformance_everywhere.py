@@ -55,7 +55,7 @@ async def test_all_promises_are_kept(tmp_path, place, has_tls, is_long):
         )
         assert {name: verdict for name, (verdict, _) in found.items()} == expected, found
         assert wrong(judged(of_pusher)) == {}
-        assert "a worker has ended" not in nodes[0].log_text()
+        assert "a worker exited" not in nodes[0].log_text()
 
 
 @pytest.mark.full

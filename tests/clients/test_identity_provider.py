@@ -47,7 +47,7 @@ async def test_clients_subscribe_through_a_rotation_and_an_outage(tmp_path) -> N
         tokens.append(provider.token(USER))
         await at_both(tokens[1], "status 503")
         await at_both(tokens[0])
-        await node.wait_says("gets no keys from the identity provider of app 1")
+        await node.wait_says("cannot fetch keys from the identity provider of app 1")
 
         provider.add_key("EdDSA")
         provider.set_down(False)

@@ -356,7 +356,11 @@ def test_a_name_with_braces_is_only_a_name() -> None:
     ("field", "text", "cure"),
     [
         ("refused_certificates", "10.0.0.3: it has expired", "renew the peer.tls certificate that other nodes reject"),
-        ("refused_members", "node 3: it has another cluster secret", "fix the reason why nodes reject each other"),
+        (
+            "refused_members",
+            "node 3: the peer has a different cluster secret",
+            "fix the reason why nodes reject each other",
+        ),
     ],
 )
 def test_why_a_node_is_refused_is_named_before_a_lost_disk(field: str, text: str, cure: str) -> None:

@@ -49,7 +49,7 @@ async def test_the_relay_asks_the_backend_for_the_current_password(tmp_path, kin
             pipes = {"stdin": subprocess.PIPE, "stderr": subprocess.PIPE}
             site = await asyncio.create_subprocess_exec(sys.executable, "-c", program, cwd=tmp_path, **pipes)
             try:
-                assert b"the database fails" in await site.stderr.readline()
+                assert b"the database request failed" in await site.stderr.readline()
                 (tmp_path / "password").write_text(PASSWORD)
                 assert await until(lambda: bus.length("news"), "the event is published") == 1
             finally:

@@ -29,7 +29,7 @@ async def copy(*words, **more):
         ("/0", "", "use --database 0"),
         ("", "--database x", "must be a number"),
         ("", "--database 1:3 --database 3", "repeats one"),
-        ("", "", "is out of reach"),
+        ("", "", "is unreachable"),
     ],
 )
 async def test_wrong_arguments_are_named(rest, options, words):

@@ -25,7 +25,7 @@ async def test_failures_of_tls_name_their_remedies(start_redis, new, tmp_path):
     async def fails(source, *expected):
         said = await command(source, new.url, code=1)
         assert all(words in said for words in expected), said
-        assert "out of reach" not in said
+        assert "unreachable" not in said
 
     await fails(url, "self-signed", "?ssl_cert_reqs=none")
     assert "Both sides are equal" in await command(f"{url}?ssl_cert_reqs=none", new.url)

@@ -79,8 +79,8 @@ async def test_wrong_files_and_options_are_named(tmp_path):
     (tmp_path / "text").write_text("hello")
     (tmp_path / "empty").touch()
     for words, expected in (
-        (["--undo", tmp_path / "text"], "must be an undo file"),
-        (["--undo", tmp_path / "empty"], "must be an undo file"),
+        (["--undo", tmp_path / "text"], "is not an undo file"),
+        (["--undo", tmp_path / "empty"], "is not an undo file"),
         (["--undo", tmp_path / "missing"], "No such file"),
         (["--undo", tmp_path], "Is a directory"),
         (["--undo", tmp_path / "text", "--database", "1"], "must not be combined"),

@@ -107,9 +107,9 @@ async def test_a_part_is_named_and_the_rest_counted(old, new):
     await old("MSET", *range(1000))
     for more in (["--dry-run"], []):
         said = await command(old.url, new.url, "--database", "0", *more)
-        assert all(words in said for words in ("(database 0)", "stay behind at the source: 500 in db2."))
+        assert all(words in said for words in ("(database 0)", "remain only at the source: 500 in db2."))
         assert "Everything" not in said
-    assert "Both sides are equal: 3 keys compared. This covers only database 0. Keys that stay behind" in said
+    assert "Both sides are equal: 3 keys compared. This covers only database 0. Keys that remain only" in said
     assert "The copied part (database 0) is equal: 3 keys compared." in said
     assert (await copy(old, new, pattern=b"a:*")).left_behind == {"db0": 2, "db2": 500}
 
@@ -150,7 +150,7 @@ async def test_a_worker_that_waits_at_the_source_is_named(old, new):
     async with Side(old.url) as worker:
         worker("BRPOP queue 0")
         await until(is_waiting, "the worker waits")
-        assert "still wait at the source" in (await copy(old, new)).warnings[0]
+        assert "still blocked at the source" in (await copy(old, new)).warnings[0]
 
 
 async def test_a_cache_of_collections_need_not_fit(old, start_bus):

@@ -232,6 +232,6 @@ async def test_a_home_without_passwords_refuses_an_edge_behind_a_balancer(tmp_pa
     async with supervised(cluster):
         await edge.start()
         try:
-            await edge.wait_says("would let strangers in at the edge: resp.proxy_protocol")
+            await edge.wait_says("would allow unauthorized access through the edge: resp.proxy_protocol")
         finally:
             await edge.kill()

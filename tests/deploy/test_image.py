@@ -170,10 +170,12 @@ def test_a_small_server_starts_a_relay_that_alone_has_the_databases_password(hos
     server = SmallServer(host)
     server.set(block("small-server", "outbox.yaml").replace("password@db.example.com", "hunter2@127.0.0.1"))
     server.run(f"{START} node-1 outbox")
-    server.retry("docker compose logs outbox 2>&1 | grep 'the database fails'")  # so it has found the bus and its app
+    server.retry(
+        "docker compose logs outbox 2>&1 | grep 'the database request failed'"
+    )  # so it has found the bus and its app
     assert "hunter2" not in server.run("docker compose logs 2>&1; docker inspect $(docker compose ps --quiet node-1)")
     status = inline("small-server", "outbox status")
-    assert "the database fails" in server.run(f"! {status} mysql://shop@127.0.0.1/shop 2>&1")
+    assert "the database request failed" in server.run(f"! {status} mysql://shop@127.0.0.1/shop 2>&1")
 
 
 class SmallServer:

@@ -133,7 +133,7 @@ class Operator:
         self.nodes[3].stop(signal.SIGKILL)
         salvage, restore = commands(block("backup", "riverbus-new"))
         self.at[3].run(f"echo 2 | {salvage.line}")
-        assert "with its file in place of OLD.toml" in self.at[3].run(restore.line)
+        assert "replace OLD.toml with the old configuration file" in self.at[3].run(restore.line)
         self.start(3, data="/var/lib/riverbus-new")
         self.at[3].wait_until_ready()
         assert "hello\n" in self.at[3].run("riverbus log chat")

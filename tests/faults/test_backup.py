@@ -164,7 +164,7 @@ async def test_what_is_left_of_killed_nodes_is_salvaged(tmp_path: Path) -> None:
             assert "missing voters: 1, 2 (2 of 3)" in said
             assert not one.exists()
             await run("salvage", one, third.data, "--yes", "2")
-            assert "out of this node's reach: node 2, 3" in await saving, "it can't know what was acknowledged"
+            assert "unreachable from this node: node 2, 3" in await saving, "it can't know what was acknowledged"
             assert not refused.exists()
             await cluster.close()
     await run("salvage", two, second.data, one, "--yes", "1")

@@ -180,7 +180,7 @@ async def test_edges_leave_a_home_that_stops_or_stalls_and_a_paused_edge_catches
         edges[1].resume()
         home = await current_home(cluster, edges[0])
         home.process.terminate()
-        await home.wait_says("an edge is gone", len(home.log_text()))
+        await home.wait_says("an edge disconnected", len(home.log_text()))
         assert not any(publisher.errors for publisher in publishers)
         assert await home.wait_exit() == 0
         await home.start()

@@ -102,14 +102,14 @@ async def test_an_operator_learns_why_a_node_does_not_get_in(tmp_path: Path) -> 
         for node in (stranger, small):
             await node.start()
         for node in (stranger, small):
-            await node.wait_says("this node is not let into the cluster")
+            await node.wait_says("this node was not admitted to the cluster")
         listed = await operate(member, "member", "list")
-        secret = "node 4 asks to join from 127.0.0.1 and is not let in: it has another cluster secret"
+        secret = "node 4 tried to join from 127.0.0.1 and was rejected: the peer has a different cluster secret"
         assert secret in listed
-        assert "node 5 asks to join from 127.0.0.1 and is not let in: the cluster has 2 shards" in listed
-        assert "it has another cluster secret" in await operate(stranger, "member", "add", "4", code=1)
+        assert "node 5 tried to join from 127.0.0.1 and was rejected: the cluster has 2 shards" in listed
+        assert "the peer has a different cluster secret" in await operate(stranger, "member", "add", "4", code=1)
         said = await operate(member, "member", "add", "4", "--wait", "1s", code=output.GOES_ON)
-        assert f"waiting for node 4 to come up with an empty directory; {secret}" in said
+        assert f"waiting for node 4 to start with an empty directory; {secret}" in said
 
 
 def move(node: Node, join: int | None = None) -> None:

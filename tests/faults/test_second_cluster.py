@@ -53,6 +53,6 @@ async def test_a_node_without_its_disk_founds_no_second_cluster_and_doctor_repor
         said = len(first.log_text())
         await first.start()
         await first.wait_ready()
-        await first.wait_says("not let into", said)
+        await first.wait_says("not admitted to", said)
         assert f"127.0.0.1:{third.peer_port}".encode() in (await first.get("/api/machine"))[1]
         await operate(first, "doctor", code=2)

@@ -59,7 +59,7 @@ async def test_a_node_with_an_old_copy_of_its_directory_says_so(tmp_path: Path) 
         old.wipe()
         kept.rename(old.data)
         await old.start()
-        await old.wait_says("is its data directory an old copy?")
+        await old.wait_says("its data directory may be an old copy")
 
 
 @pytest.mark.timeout(60)

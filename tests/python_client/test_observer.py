@@ -66,7 +66,7 @@ async def test_a_hook_that_fails_changes_nothing_but_the_log(caplog: pytest.LogC
     async with within(20), fake_cluster() as nodes:
         async with riverbus.connect(url_of(nodes), observer=Broken()) as bus:
             await bus.publish("c", "1")
-        assert [record.message for record in caplog.records] == ["the observer of the bus has failed"]
+        assert [record.message for record in caplog.records] == ["an observer callback raised an exception"]
 
 
 @pytest.mark.virtual_time
@@ -91,7 +91,7 @@ async def test_failovers_are_logged_once_another_node_serves(caplog: pytest.LogC
     assert {each.what for each in others} == {"subscription to c"}
     logged = [(record.levelname, record.message) for record in caplog.records]
     assert sorted(logged) == sorted(("WARNING", str(each)) for each in (*commands, *others))
-    assert str(commands[0]).startswith(f"commands: now at {commands[0].after}, before at {commands[0].before} (")
+    assert str(commands[0]).startswith(f"commands: switched from {commands[0].before} to {commands[0].after} (")
 
 
 async def test_a_node_that_said_it_would_stop_is_no_warning(caplog: pytest.LogCaptureFixture) -> None:

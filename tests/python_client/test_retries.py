@@ -137,7 +137,7 @@ async def test_a_consumer_pauses_when_too_many_messages_wait(monkeypatch, caplog
     async with riverbus.embedded() as bus:
         await bus.publish_many("orders", ["bad"] * 5)
         async with working(bus, retry_delay=3600) as calls:
-            await until(lambda: "pauses: 2 failed messages" in caplog.text, "the consumer pauses")
+            await until(lambda: "is paused: 2 failed messages" in caplog.text, "the consumer pauses")
         assert len(calls) == 3
 
 

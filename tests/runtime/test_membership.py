@@ -177,7 +177,7 @@ async def test_founders_that_wait_for_each_other_ask_around_and_nobody_calls_tha
         await asyncio.wait_for(has_asked.wait(), deadline(WAIT_S))
         assert [found.trouble for found in places.values()] == [None, None]
         assert not cluster.said("refused a node")
-        assert not cluster.said("not let into")
+        assert not cluster.said("not admitted to")
         assert cluster[1].links.visitors.report() == []
         await cluster.start(2)
         await asyncio.wait_for(asyncio.gather(*taking), deadline(WAIT_S))

@@ -84,7 +84,7 @@ async def test_a_node_below_the_served_level_refuses_everybody_and_logs_its_rais
     port = free_port_range(1)
     ports = {"resp": {"listen": f"127.0.0.1:{port}"}, "admin": ANY_PORT, "peer": ANY_PORT, "http": ANY_PORT}
     config = load(flags={"node": {"data": data}, **ports}, environ={})
-    obstacles = ["node 3 is not in reach"]
+    obstacles = ["node 3 is unreachable"]
     monkeypatch.setattr(Membership, "obstacles", lambda *_, **__: obstacles)
     monkeypatch.setattr("riverbus.runtime.node.OPEN_S", 0.0)
     log = Mock()
@@ -96,7 +96,7 @@ async def test_a_node_below_the_served_level_refuses_everybody_and_logs_its_rais
             await until(lambda: log.info.called, "the node logs", every_s=0.01)
             with pytest.raises(ConnectionRefusedError):
                 await asyncio.open_connection("127.0.0.1", port)
-            with pytest.raises(NotAccepted, match=r"the data is at level 5.*node 3 is not in reach"):
+            with pytest.raises(NotAccepted, match=r"the data is at level 5.*node 3 is unreachable"):
                 await node.publish(b"news", b"early", b"")
             with pytest.raises(NotAccepted, match="the data is at level 5"):
                 await node.backup()
@@ -107,7 +107,7 @@ async def test_a_node_below_the_served_level_refuses_everybody_and_logs_its_rais
             await node.start()
     finally:
         await node.close()
-    raises = [call.kwargs for call in log.info.call_args_list if "was raised" in call.args[0]]
+    raises = [call.kwargs for call in log.info.call_args_list if "was upgraded" in call.args[0]]
     assert raises == [{"from_level": 5, "to_level": 14}]
 
 

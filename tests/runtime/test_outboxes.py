@@ -17,5 +17,5 @@ async def test_a_report_reaches_the_metrics_and_the_doctor(tmp_path):
         await until_named(cluster.node(1), {"outbox_refused": "shop (2)"})
         with Relay(f"sqlite:///{tmp_path}/missing.db", cluster.url):
             await until_named(
-                cluster.node(1), {"outbox_relay_failing": "missing reports: the database fails: unable to"}
+                cluster.node(1), {"outbox_relay_failing": "missing reports: the database request failed: unable to"}
             )

@@ -57,7 +57,7 @@ async def test_what_holds_the_loop_is_logged_once_with_its_stack(hold: Callable[
     seen = [stall for stall in watch.recent if stall.stack]
     assert watch.count >= len(seen) >= 2
     assert all(any(frame.endswith(f" {hold.__name__}") for frame in stall.stack) for stall in seen), seen
-    lines = [line for line in logged if line["event"] == "the event loop was held: all clients had to wait"]
+    lines = [line for line in logged if line["event"] == "the event loop was blocked: all clients had to wait"]
     assert sum(bool(line["calls"]) for line in lines) == 1
     assert all(line["ms"] >= 50 for line in lines)
 

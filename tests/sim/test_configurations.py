@@ -30,7 +30,7 @@ def test_a_node_whose_configuration_differs_is_named_with_the_settings() -> None
         "[[user]] ann: none there, on here; history.count: 5 there, 20 here"
     }
     assert sorted(third) == ["channel rules", "configuration of node 1", "configuration of node 2"]
-    assert "theirs holds" in third["channel rules"]
+    assert "the majority's settings apply" in third["channel rules"]
     assert [engine.unready() for engine in engines(story)] == [[], [], []], "it serves all the same"
 
 
@@ -42,5 +42,5 @@ def test_where_no_two_configurations_agree_the_rules_stay_and_it_is_said() -> No
     story.carry_out("wait 1")
     for engine in engines(story):
         assert {shard.replica.machine.rules.default.count for shard in engine.shards} == {20}
-        assert "stay as they were" in engine.warnings()["channel rules"]
+        assert "remain in effect" in engine.warnings()["channel rules"]
         assert engine.unready() == []

@@ -59,7 +59,7 @@ def test_a_halted_leader_names_the_file_hands_over_and_starts_again():
         assert leaders(story) in ([2], [3])
         for step in ("crash 1", "start 1", "bob: XADD s * f new", "wait 2"):
             story.carry_out(step)
-        assert "waits for a repair: tree " in node.engine.unready()[-1]
+        assert "is waiting for a repair: tree " in node.engine.unready()[-1]
         assert "copies the shard" in node.engine.warnings()["damaged history"]
     assert_whole(story, 12)
 

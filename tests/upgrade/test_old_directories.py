@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.full, pytest.mark.timeout(300)]
 
 LEVELS = {"5e09e3d": 1, "73367993": 9, "7810a38a": 11, "af87c989": 12, "e9620846": 13, "409feb24": 14}
 UNSERVED = [commit for commit, level in LEVELS.items() if level < SERVED_MIN]
-RAISED = "the data was raised to a newer level"
+RAISED = "the data was upgraded to a newer format version"
 
 
 @pytest.fixture(scope="module")
@@ -99,11 +99,11 @@ async def test_the_step_waits_for_a_lost_voter_until_an_operator_does_without_it
     first = survivors.nodes[0]
     try:
         await survivors.start()
-        await first.wait_says("this node takes no clients yet")
+        await first.wait_says("this node is not accepting clients yet")
         await first.wait_says("linked to node")
         status, reason = await first.get("/readyz")
         assert status == 503
-        assert b"node 3 is not in reach" in reason
+        assert b"node 3 is unreachable" in reason
         await operate(first, "upgrade", "finalize", "--without", "3")
         await survivors.wait_ready()
         await assert_serves(survivors.nodes)

@@ -50,7 +50,7 @@ async def test_new_features_wait_for_finalize_and_operators_see_that_at_once(tmp
             assert feature in status
         await assert_copy_stays_out_of_the_log(client)
 
-        assert "wait for finalize" not in await operate(node, "upgrade", "finalize")
+        assert "unavailable until finalize" not in await operate(node, "upgrade", "finalize")
         assert await client.copy("a", "{a}b")
 
 

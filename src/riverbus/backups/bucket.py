@@ -161,7 +161,7 @@ class Bucket(Destination):
         sizes: dict[str, int] = {}
         for response in paginator.paginate(Bucket=self._bucket, Prefix=prefix, Delimiter="/", PaginationConfig=paging):
             if _LISTING_FIELDS.isdisjoint(response):  # botocore reads any XML as an empty listing
-                raise ResponseParserError("the answer is no listing")
+                raise ResponseParserError("the response is not a bucket listing")
             if response.get("IsTruncated") and not response.get("NextContinuationToken"):  # botocore would just stop
                 raise IncompleteListing
             sizes |= {item["Key"].removeprefix(prefix): item["Size"] for item in response.get("Contents", ())}

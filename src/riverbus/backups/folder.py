@@ -112,9 +112,13 @@ class Folder(Destination):
         lacking = kept_free + size - disk.free
         if lacking <= 0 or not disk.total:  # some network file systems report no size
             return
-        no_room = f"{self._path} has no room for this backup: {kept_free // MIB} MiB of its disk must stay free"
+        no_room = (
+            f"{self._path} has too little space for this backup: {kept_free // MIB} MiB of its disk must stay free"
+        )
         if self._keeps_all:
-            raise BackupError(f"{no_room}, and no backup is deleted while a setting is in doubt: {self._keeps_all}")
+            raise BackupError(
+                f"{no_room}, and no backup is deleted while a misconfiguration is suspected: {self._keeps_all}"
+            )
         sizes = self.sizes()
         dated = dated_backups(self, sizes, new.cluster) if self._keeps_by_count else []
         backups = dated + backups_in(sizes, new.cluster)

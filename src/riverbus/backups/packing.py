@@ -130,7 +130,7 @@ def _decrypted(file: Joined, passphrase: str) -> Iterator[bytes]:
         try:
             message, tag = _pull(state, sealed)
         except CryptoError:
-            raise BadBackup("the encrypted backup is damaged or cut off: use another backup") from None
+            raise BadBackup("the encrypted backup is damaged or truncated: use another backup") from None
         yield message
 
 
@@ -142,11 +142,11 @@ def _unlock(file: Joined, passphrase: str) -> _State:
     header = file.read(sodium.crypto_secretstream_xchacha20poly1305_HEADERBYTES)
     empty = file.read(_OVERHEAD_BYTES)
     if len(empty) < _OVERHEAD_BYTES:
-        raise BadBackup("the encrypted backup is cut off: copy it again, or use another backup")
+        raise BadBackup("the encrypted backup is truncated: copy it again, or use another backup")
     state = _State()
     for spelling in _spellings_of(passphrase):
         sodium.crypto_secretstream_xchacha20poly1305_init_pull(state, header, _key_of(spelling, salt))
         with suppress(CryptoError):
             _pull(state, empty)
             return state
-    raise BadBackup("backup.passphrase is not the one of this backup, or its first bytes are damaged")
+    raise BadBackup("backup.passphrase is wrong for this backup, or the backup's first bytes are damaged")

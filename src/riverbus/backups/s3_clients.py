@@ -118,7 +118,7 @@ def _check(settings: Settings) -> None:
     endpoint = urlsplit(settings.endpoint)
     is_plain_url = endpoint.scheme in ("http", "https") and "@" not in settings.endpoint
     if settings.endpoint and not is_plain_url:
-        raise BackupError("backup.endpoint must begin with https:// or http://, and hold no password")
+        raise BackupError("backup.endpoint must begin with https:// or http://, and must not contain a password")
 
 
 @cache

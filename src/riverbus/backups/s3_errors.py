@@ -18,16 +18,18 @@ FAILURES = (*BAD_ANSWERS, exceptions.BotoCoreError, HTTPError)
 # The codes of Alibaba OSS, Tencent COS and Huawei OBS.
 NEEDS_VIRTUAL_HOST = ("SecondLevelDomainForbidden", "PathStyleDomainForbidden", "VirtualHostDomainRequired")
 
-_WRONG_REGION = "backup.region and backup.endpoint must be those of the bucket"
+_WRONG_REGION = "backup.region and backup.endpoint must match the bucket"
 _REFUSALS = {
     "NoSuchBucket": "the bucket does not exist: create it, or correct backup.to",
     "NoSuchKey": "there is no such backup",
     "NoSuchUpload": "the upload was aborted, by newer backups or by a rule of the bucket",
-    "InvalidAccessKeyId": "backup.access_key is not known there, or is temporary and lacks backup.session_token",
-    "SignatureDoesNotMatch": "backup.secret_key is not the one of backup.access_key",
+    "InvalidAccessKeyId": "backup.access_key is unknown to the server, or is temporary and lacks backup.session_token",
+    "SignatureDoesNotMatch": "backup.secret_key does not match backup.access_key",
     "ExpiredToken": "the temporary key has expired: renew it and backup.session_token, or use backup.role",
-    "InvalidToken": "backup.session_token is not the one of backup.access_key",
-    "AccessDenied": "access is denied: check backup.access_key and backup.secret_key, or the role, and their rights",
+    "InvalidToken": "backup.session_token does not match backup.access_key",
+    "AccessDenied": (
+        "access is denied: check backup.access_key and backup.secret_key, or the role, and their permissions"
+    ),
     "RequestTimeTooSkewed": "this machine's clock is wrong",
     "AuthorizationHeaderMalformed": _WRONG_REGION,
     "PermanentRedirect": _WRONG_REGION,
@@ -59,25 +61,25 @@ def reason_of(error: Exception, secrets: Iterable[str]) -> str:
         case exceptions.CredentialRetrievalError():  # its text may quote keys that we don't know
             return f"the keys of backup.role can't be fetched from {error.kwargs['provider']}"
         case exceptions.ConnectTimeoutError() | exceptions.ReadTimeoutError():
-            return "it does not answer in time"
+            return "the request timed out"
         case exceptions.SSLError():
             return f"TLS failed: {error.kwargs['error']}"
         case exceptions.ConnectionError():
-            return "no connection can be made: check backup.endpoint"
+            return "cannot connect: check backup.endpoint"
         case exceptions.ParamValidationError():
-            return "the destination must be s3://BUCKET/PREFIX, with a valid name of a bucket"
+            return "the destination must be s3://BUCKET/PREFIX, with a valid bucket name"
         case exceptions.InvalidRegionError() | exceptions.ProfileNotFound() | exceptions.PartialCredentialsError():
             return _plain(str(error), secrets)
         case IncompleteListing():
             return str(error)
         case ResponseParserError():
-            return "it does not speak S3: check backup.endpoint and backup.addressing"
+            return "the server's response is not valid S3: check backup.endpoint and backup.addressing"
     return f"the connection failed ({type(error).__name__})"
 
 
 def _advice_for(error: exceptions.ClientError) -> str:
     if (error.operation_name, code_of(error)) == ("ListObjectsV2", "NoSuchKey"):
-        return "backup.endpoint seems to name a bucket: leave that out, and name it in backup.to"
+        return "backup.endpoint seems to include a bucket name: remove the name, and put it in backup.to"
     return _REFUSALS.get(code_of(error), "the request was refused")
 
 

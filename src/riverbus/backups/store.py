@@ -86,7 +86,7 @@ def store(destination: Destination, settings: Settings, source: Readable) -> Sto
         stored = Stored(backup._replace(bytes=written.bytes, is_good=True), plain_bytes)
         try:
             if doubt := settings.keeps_all or _doubt_of_passphrase(destination, settings.passphrase, earlier):
-                stored.warnings.append(f"no backup is deleted while a setting is in doubt: {doubt}")
+                stored.warnings.append(f"no backup is deleted while a misconfiguration is suspected: {doubt}")
             else:
                 _expire(destination, settings, inherited_by(backup, sizes, settings.every_ms) + earlier, stored)
             destination.abort_uploads_before(backup)
@@ -108,7 +108,7 @@ def _check_encryption(settings: Settings, earlier: list[Backup]) -> None:
     was_plain = bool(earlier) and not earlier[-1].is_encrypted
     doubt = settings.must_encrypt or ("" if was_plain else settings.must_encrypt_unless_plain)
     if doubt:
-        raise BackupError(f"no unencrypted backup is uploaded while a setting is in doubt: {doubt}")
+        raise BackupError(f"no unencrypted backup is uploaded while a misconfiguration is suspected: {doubt}")
 
 
 def _doubt_of_passphrase(destination: Destination, passphrase: str, earlier: list[Backup]) -> str:
@@ -120,7 +120,7 @@ def _doubt_of_passphrase(destination: Destination, passphrase: str, earlier: lis
         with suppress(OSError), closing(destination.read(last.name)) as chunks:  # it may be archived, or gone
             unpacked(chunks, passphrase).read(1)
     except BadBackup:
-        return f"backup.passphrase does not open {last.name}: if you have changed it, keep the old one too"
+        return f"backup.passphrase does not decrypt {last.name}: if you have changed it, keep the old one too"
     return ""
 
 
@@ -169,7 +169,8 @@ def _expire(destination: Destination, settings: Settings, earlier: list[Backup],
     if early := len(gone_while_writing) + sum(backup.name in stored.expired for backup in crowded):
         others = f", and other clusters' backups take {others_bytes:,} bytes there" if others_bytes else ""
         stored.warnings.append(
-            f"{destination.address()} has no room for all backups of backup.keep: {early} went early{others}"
+            f"{destination.address()} has too little space for all backups that backup.keep retains: {early} deleted "
+            f"early{others}"
         )
 
 
@@ -188,4 +189,4 @@ def _remove(destination: Destination, backups: list[Backup], stored: Stored) -> 
             stored.expired.append(backup.name)
             staying -= 1
     if refusals:
-        stored.warnings.append(f"{staying} of the expired backups must stay for now: {refusals[0]}")
+        stored.warnings.append(f"{staying} of the expired backups could not be deleted: {refusals[0]}")

@@ -273,11 +273,11 @@ class Mirror:
             record = await connection.call(encode_command(b"GET", self.lock.key))
             self._clients.key_use.on_own_call(connection.node, "get")
             if self.lock.id.encode() in (record or b""):
-                raise ValueError("both addresses lead to the same server: name Redis first, then Riverbus")
+                raise ValueError("both URLs refer to the same server: specify Redis first, then Riverbus")
         with suppress(*Unavailable):
             for name in sorted(await bridges(connection) - {self._plan.name}):
                 if await self.lock.is_held(name):
-                    raise ValueError(f"the bridge {name!r} is between these servers already: use --name {name}")
+                    raise ValueError(f"the bridge {name!r} already connects these servers: use --name {name}")
 
     def _tidy(self) -> None:
         now = monotonic()
@@ -305,15 +305,17 @@ class Mirror:
         return report
 
     def _problems(self) -> list[str]:
-        found = [f"{side.title} is not heard: {side.problem}" for side in (self.redis, self.riverbus) if side.problem]
+        found = [
+            f"not receiving from {side.title}: {side.problem}" for side in (self.redis, self.riverbus) if side.problem
+        ]
         if self.riverbus.refusal:
-            found.append(f"Riverbus takes no messages: {self.riverbus.refusal}")
+            found.append(f"Riverbus is rejecting messages: {self.riverbus.refusal}")
         if self._streaming is not None and self._streams is not None and self._streams.problem:
             found.append(f"streams are not mirrored: {self._streams.problem}")
         if self._streams is not None:
             found += self._streams.unknowns()
         if not self._is_publishing and self.lock.before is not None:
-            found.append(f"another bridge is at work ({self.lock.before.location}): this one waits")
+            found.append(f"another bridge is running ({self.lock.before.location}): this bridge is on standby")
         return found
 
     async def _poll_clients(self) -> None:

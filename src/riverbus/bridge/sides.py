@@ -164,9 +164,9 @@ class RedisSide(Side):
         """Raises ValueError if this server does not pass messages on to all of its clients."""
         facts = await connection.call(encode_command(b"HELLO"))
         if facts[b"mode"] == b"sentinel":
-            raise ValueError("this is a Redis Sentinel: name the Redis itself")
+            raise ValueError("this is a Redis Sentinel: specify the Redis server itself")
         if facts[b"role"] != b"master":
-            raise ValueError("this Redis is a replica, which keeps messages to itself: name its master")
+            raise ValueError("this Redis is a replica, which does not forward published messages: specify its master")
 
     def _on_change(self) -> None:
         if self.connection is None:
@@ -250,7 +250,7 @@ class RiverbusSide(Side):
     async def _check_server(self, connection: Connection) -> None:
         with suppress(Refused):  # the user may not ask: then the first publish will show it
             if await connection.call(encode_command(b"COMMAND", b"INFO", b"BUS.PUBLISHRUN")) == [None]:
-                raise ValueError("this server is not a Riverbus node: name Redis first, then Riverbus")
+                raise ValueError("this server is not a Riverbus node: specify Redis first, then Riverbus")
 
     def _on_change(self) -> None:
         """Does nothing, because the client that publishes has connections of its own."""

@@ -99,7 +99,7 @@ class Results:
         """
         quiet_s = now - self.news_at
         is_nobody_left = self.still_at_redis is not None and self.still_at_redis.is_nobody
-        found = self.still_at_redis or StillAtRedis([], [], problem="not asked yet")
+        found = self.still_at_redis or StillAtRedis([], [], problem="not checked yet")
         is_kept_by_keys = found.keys != 0 and not self._leaves_keys
         return {
             "at": _text(_wall(now, now)),

@@ -226,7 +226,9 @@ def save(cluster: Cluster, file: File, json: Json = False, progress: Progress = 
             target.flush()
     except BrokenPipeError:
         output.give_up_stdout()
-        output.fail("the program that read the backup has ended before it was whole: see its error, and try again")
+        output.fail(
+            "the program reading the backup exited before the backup was complete: check its error, and try again"
+        )
     if file == "-":
         return
     seconds = time.monotonic() - begun_at
@@ -398,7 +400,9 @@ def restore(
     )
     if uses_container_defaults:
         output.say(f"Now start a container on this volume, with RIVERBUS_NODE_ID={node_id}.")
-        output.say("Give it the old cluster's passwords, tokens and configured apps, which no backup holds.")
+        output.say(
+            "Configure it with the old cluster's passwords, tokens and configured apps, which backups do not contain."
+        )
     else:
         _print_start(header, data, node_id, config)
 
@@ -414,8 +418,9 @@ def _print_start(header: Header, data: Path, node_id: int, config: Path | None) 
         guards = header.known_guards
         had = "may have had configured users" if guards is None else f"had {', '.join(guards)}"
         output.say(
-            f"The old cluster {had}, which no backup holds. If variables such as RIVERBUS_RESP_PASSWORD set that, keep "
-            "them and leave out --config. Otherwise start the node with its file in place of OLD.toml:"
+            f"The old cluster {had}, which backups do not contain. If you used variables such as "
+            "RIVERBUS_RESP_PASSWORD, keep them and omit --config. Otherwise, replace OLD.toml with the old "
+            "configuration file:"
         )
         words += ["--config", "OLD.toml"]
     output.say(" ".join(map(shell_word, words)))
@@ -462,11 +467,11 @@ def salvage(
             salvaged.write(file, lambda size: meter.add(size, len(salvaged.found), salvaged.shards))
             _print_found(salvaged)
             if yes is None:
-                question = f"To go on, type the number of missing voters ({len(salvaged.missing)})"
+                question = f"To continue, type the number of missing voters ({len(salvaged.missing)})"
                 _check(salvaged, typer.prompt(question, type=int, err=True))
     except (SalvageError, IdentityError, LogError) as error:
         output.fail(str(error))
-    output.say(f"{out}: done. `riverbus restore {shell_word(out)} --data DIR` makes a new cluster of it.")
+    output.say(f"{out}: done. `riverbus restore {shell_word(out)} --data DIR` creates a new cluster from this backup.")
 
 
 def _print_missing(salvaged: Salvage) -> None:
@@ -494,7 +499,7 @@ def _print_found(salvaged: Salvage) -> None:
         output.errors.print(fault)
     for shard, found in enumerate(salvaged.found):
         age = f"{max(0, now_ms - found.time_ms) / 1000:.0f} s old" if found.time_ms else "of unknown age"
-        text = f"the last entry is {age}, from {found.path}" if found.path else "LOST: nothing of it can be read"
+        text = f"the last entry is {age}, from {found.path}" if found.path else "LOST: no data can be read"
         output.errors.print(f"shard {shard}: {text}")
     output.errors.print(
         "Acknowledged messages that only the missing nodes had are lost. Publishes that were refused may appear."

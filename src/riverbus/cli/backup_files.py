@@ -66,7 +66,7 @@ def settings_of(
 def _section_of_node(cluster: Cluster, own: Backup) -> Backup:
     """Returns a local node's [backup], overridden by the command's `own` settings. Ends the command if it has none."""
     if cluster.is_remote:
-        output.fail(_NO_DESTINATION, "a node tells its own destination only to --data", code=output.USAGE)
+        output.fail(_NO_DESTINATION, "a node reveals its backup destination only through --data", code=output.USAGE)
     exported, problems = cluster.first_answer("GET", "/backup/settings", dict[str, Any])
     if exported is None:
         output.fail(_NO_DESTINATION, *problems, code=output.USAGE)
@@ -132,7 +132,9 @@ def note_restore(file: str, config: Path | None, parent: str, data: Path, is_new
         with opened(settings_of(config, address or ".")) as destination:
             lineage.note_restore(destination, parent, read_identity(data).cluster_id)
     except OSError as error:
-        output.complain(f"the restore is not noted, so a later --newest will need --cluster: {output.reason(error)}")
+        output.complain(
+            f"the restore could not be recorded, so a later --newest will need --cluster: {output.reason(error)}"
+        )
 
 
 @contextmanager

@@ -211,7 +211,7 @@ def _way(title: str, way: dict[str, Any]) -> str:
 def _remarks(report: dict[str, Any]) -> list[str]:
     found = [*report["problems"], NOT_MOVED]
     for name in map(output.printable_name, report.get("stream_and_channel", ())):
-        found.append(f'{name} gets both XADD and PUBLISH: set streams = "apart" at Riverbus, or they share one log')
+        found.append(f'{name} receives both XADD and PUBLISH: set streams = "apart" in Riverbus, or they share one log')
     for title, key in _WAYS:
         way = report[key]
         for each in way["differences"][:CHANNELS_SHOWN]:
@@ -223,7 +223,7 @@ def _remarks(report: dict[str, Any]) -> list[str]:
         if way["out_of_order"]:
             found.append(f"out of order at {title}: {way['out_of_order']:,}")
         if way["repeated"]:
-            found.append(f"sent to {title} again after a lost connection, perhaps twice: {way['repeated']:,}")
+            found.append(f"sent to {title} again after a lost connection, possibly as duplicates: {way['repeated']:,}")
     if streams := report.get("streams"):
         found.append(f"stream entries: {streams['to_riverbus']:,} to Riverbus, {streams['to_redis']:,} to Redis")
         if streams["renumbered"]:
@@ -232,7 +232,9 @@ def _remarks(report: dict[str, Any]) -> list[str]:
         for each in streams["pending_at_redis"]:
             where = f"{output.printable_name(each['stream'])}, group {output.printable_name(each['group'])}"
             found.append(f"stream {where}: {each['entries']:,} entries are not acknowledged at Redis")
-    found += [f"blind: Redis was not heard from {each['from']} to {each['until']}" for each in report["blind"]]
+    found += [
+        f"blind: no bridge was connected to Redis from {each['from']} to {each['until']}" for each in report["blind"]
+    ]
     return [*found, *_remaining(report)]
 
 
@@ -242,7 +244,7 @@ def _remaining(report: dict[str, Any]) -> list[str]:
     if there["problem"]:
         listened = there["listened_to"]
         rest = f"; channels and patterns with subscribers there: {listened:,}" if listened else ""
-        found.append(f"who is still at Redis is not known: {there['problem']}{rest}")
+        found.append(f"cannot determine which clients still use Redis: {there['problem']}{rest}")
     for kind in ("subscriber", "publisher"):
         shown = there[f"{kind}s"][:CLIENTS_SHOWN]
         clients = [f"{each['address']} {each['name']}".rstrip() + f" (at {each['server']})" for each in shown]
@@ -261,7 +263,7 @@ def _remaining(report: dict[str, Any]) -> list[str]:
         quiet = format_duration(round(there["quiet_wanted_s"] * 1000))
         others = there["other_count"]
         rest = f"; connections that do other work: {others:,}" if others else ""
-        found.append(f"Redis can go: nothing came from it for {quiet}, and nobody listens there{rest}")
+        found.append(f"Redis can go: it has been idle for {quiet}, and has no subscribers{rest}")
     return found
 
 
@@ -293,7 +295,7 @@ async def prepare(riverbus: Address, bridge: str, movers: list[Mover]) -> None:
     lock = Lock(AnyNodeDialer(riverbus), bridge, "")
     try:
         if not await lock.is_held(bridge):
-            raise Unreachable("no bridge is at work: start one first, and leave it running")
+            raise Unreachable("no bridge is running: start one first, and leave it running")
     finally:
         lock.close()
     for mover in movers:

@@ -91,7 +91,7 @@ def member(
     _show(found, json)
     roles = [member["wants"] for member in found["members"]]
     if (voters := roles.count("voter")) % 2 == 0 and "invited" not in roles:
-        output.errors.print(f"{voters} voters survive the loss of {voters // 2 - 1}, no more than {voters - 1} would")
+        output.errors.print(f"{voters} voters tolerate the loss of {voters // 2 - 1}, the same as {voters - 1} voters")
     _end_with(left, "member list")
 
 
@@ -110,11 +110,14 @@ def _show(found: MembersAnswer, json: bool) -> None:
     output.print_table(_COLUMNS, rows)
     for member in found["members"]:
         for shard in member["is_to_lead"]:
-            output.say(f"node {member['name']} is to lead shard {shard}: `riverbus transfer {shard} auto` ends that")
+            output.say(
+                f"node {member['name']} is the preferred leader of shard {shard}: to undo, run `riverbus transfer "
+                f"{shard} auto`"
+            )
         if "lag_s" in member:
             output.say(f"node {member['name']} lags by at most {member['lag_s']:.2f} s")
         if member["wants"] == "invited":
-            output.say(f"node {member['name']} is invited: `riverbus member remove {member['node']}` takes that back")
+            output.say(f"node {member['name']} is invited: to cancel, run `riverbus member remove {member['node']}`")
     visitors = found.get("visitors", [])
     for member in found["members"]:
         if (
@@ -126,14 +129,14 @@ def _show(found: MembersAnswer, json: bool) -> None:
     for visitor in visitors:
         output.say(_refused(visitor))
     if found["is_removed"]:
-        output.say("the node that was asked is no member any more: ask another one how the cluster is now")
+        output.say("the queried node is no longer a member: query another node for the current membership")
     if found.get("trouble"):
         output.say(f"no majority: {found['trouble']}")
 
 
 def _refused(visitor: RefusedNode) -> str:
-    who = f"node {visitor['node']}" if visitor["node"] else "somebody"
-    return f"{who} asks to join from {visitor['host']} and is not let in: {visitor['reason']}"
+    who = f"node {visitor['node']}" if visitor["node"] else "an unknown node"
+    return f"{who} tried to join from {visitor['host']} and was rejected: {visitor['reason']}"
 
 
 def _progress(asked: Sequence[int], found: MembersAnswer) -> str:
@@ -145,7 +148,7 @@ def _progress(asked: Sequence[int], found: MembersAnswer) -> str:
     }
     if invited:
         refused = [_refused(each) for each in found.get("visitors", []) if each["node"] in (0, *invited)]
-        waits = f"waiting for node {', '.join(invited.values())} to come up with an empty directory"
+        waits = f"waiting for node {', '.join(invited.values())} to start with an empty directory"
         return "; ".join([waits, *refused])
     if not (following := _following(found)):
         return ""
@@ -252,7 +255,7 @@ def upgrade(
 
 def _following(found: MembersAnswer | Upgrade) -> str:
     is_done = found["shards_done"] == found["shards"]
-    return "" if is_done else f"{found['shards_done']} of {found['shards']} shards have followed"
+    return "" if is_done else f"{found['shards_done']} of {found['shards']} shards have applied the change"
 
 
 def _show_upgrade(found: Upgrade, json: bool) -> None:
@@ -266,7 +269,7 @@ def _show_upgrade(found: Upgrade, json: bool) -> None:
     output.print_table(("node", "release", "levels", "link"), rows)
     output.say(f"level in force: {found['level']}")
     if features := found.get("waits_for_finalize"):
-        output.say("these wait for finalize:", *(f"  {feature}" for feature in features))
+        output.say("unavailable until finalize:", *(f"  {feature}" for feature in features))
     output.say(f"next: {found['next']}")
 
 
@@ -277,7 +280,7 @@ def _node_numbers(words: Sequence[str]) -> list[int]:
         node, _, disk = word.partition(".")
         if not word.isdecimal() or not word.isascii():
             is_disk = f"{node}{disk}".isdecimal() and disk
-            hint = f"this is a disk of node {node}: say {node}" if is_disk else "name nodes as in: 2 3"
+            hint = f"this names a disk of node {node}: use {node}" if is_disk else "list the nodes like this: 2 3"
             output.fail(f"a node must be a number, got {echoed(word)}; {hint}", code=output.USAGE)
         found.append(int(word))
     return found
@@ -286,5 +289,5 @@ def _node_numbers(words: Sequence[str]) -> list[int]:
 def _end_with(left: str, command: str) -> None:
     """End a command whose change has happened. `left`: what the cluster still has to do, which `command` shows."""
     if left:
-        output.errors.print(f"{left}: this goes on by itself; `riverbus {command}` shows it")
+        output.errors.print(f"{left}: the change continues in the background; `riverbus {command}` shows its progress")
         raise typer.Exit(output.GOES_ON)

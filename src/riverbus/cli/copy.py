@@ -192,9 +192,7 @@ def copy(
 def _address(url: str) -> Address:
     address, database = parse_redis(url)
     if database is not None:
-        raise ValueError(
-            f"a URL must name no database, and has /{database}: leave it out, or use --database {database}"
-        )
+        raise ValueError(f"a URL must not include a database, got /{database}: remove it, or use --database {database}")
     return address
 
 
@@ -345,8 +343,8 @@ def _undo_result(report: UndoReport, is_dry: bool) -> Iterator[str]:
         ("to restore", "to remove", "to change") if is_dry else ("restored", "removed", "changed")
     )
     yield (
-        f"keys: {report.restored:,} {restored}, {report.removed:,} {removed}, {report.unchanged:,} already as before; "
-        f"libraries of functions: {report.libraries:,} {changed}"
+        f"keys: {report.restored:,} {restored}, {report.removed:,} {removed}, {report.unchanged:,} already in their "
+        f"previous state; libraries of functions: {report.libraries:,} {changed}"
     )
     yield from _findings(report.skipped)
     yield from _findings(report.failures)
@@ -384,7 +382,7 @@ def _forecast(plan: Plan, report: Report) -> Iterator[str]:
     if report.disk_needed > 0:
         yield _budget("disk, for streams", report.disk_needed, report.disk_free)
     if report.statistics_s is not None:
-        yield f"commands: the source has counted them since its start, {timedelta(seconds=report.statistics_s)} ago"
+        yield f"commands: the source's statistics begin at its last start, {timedelta(seconds=report.statistics_s)} ago"
     if report.missing_commands:
         yield f"the source's clients have used commands that the target lacks: {', '.join(report.missing_commands)}"
     yield from _remarks(report)
@@ -426,7 +424,7 @@ def _reservations(report: Report) -> Iterator[str]:
     """Yields a sentence for each thing that a verdict does not cover."""
     if report.left_behind:
         counts = ", ".join(f"{count:,} in {database}" for database, count in report.left_behind.items())
-        yield f"Keys that stay behind at the source: {counts}."
+        yield f"Keys that remain only at the source: {counts}."
     if report.not_checked:
         yield f"Not checked: {'; '.join(report.not_checked)}."
 
@@ -434,11 +432,11 @@ def _reservations(report: Report) -> Iterator[str]:
 def _budget(title: str, needed: int, free: int | None, evictable: int = 0) -> str:
     need = f"needs about {_size(max(0, needed))}"
     if free is None:
-        return f"{title}: the data {need}, and the target states no limit"
+        return f"{title}: the data {need}, and the target reports no limit"
     if needed <= free:
         verdict = "fits"
     elif needed - evictable <= free:
-        verdict = "fits if the target evicts, as it may"
+        verdict = "fits if the target evicts keys, which its policy allows"
     else:
         verdict = "does not fit"
     return f"{title}: the data {verdict}: it {need}, and {_size(free)} are free"

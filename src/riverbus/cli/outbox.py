@@ -144,9 +144,9 @@ def status(
         hidden_rows = database.hidden_rows()
     problems = [hidden_rows] if hidden_rows else []
     if oldest_ms > 1000 * max_age:
-        problems.append("rows are stuck: start a relay with `riverbus outbox`, or read the log of the one that runs")
+        problems.append("rows are stuck: start a relay with `riverbus outbox`, or check the log of the running relay")
     if refused:
-        problems.append("the bus has refused rows: remove the cause, and run `riverbus outbox retry`")
+        problems.append("the bus has rejected rows: fix the cause, and run `riverbus outbox retry`")
     if json:
         figures = {"batch": batch.number, "waiting": waiting, "oldest_ms": oldest_ms, "refused": refused}
         rows = [row._asdict() for row in refused_rows]
@@ -166,7 +166,7 @@ def status(
 def retry(context: typer.Context, database_url: DatabaseUrl = None, database_file: DatabaseFile = None) -> None:
     """Queue the rows that the bus rejected again, after all rows that are already waiting."""
     with _opened(context, database_url, database_file) as database:
-        output.say(f"rows that wait for a relay again: {database.retry_refused()}")
+        output.say(f"rows queued for another attempt: {database.retry_refused()}")
 
 
 @_command
@@ -174,7 +174,7 @@ def reset(context: typer.Context, database_url: DatabaseUrl = None, database_fil
     """Make all live views reload, for example after a database change that sent no events."""
     with _opened(context, database_url, database_file) as database:
         database.send_reset()
-    output.say("all live views load again, once a relay has published the reset")
+    output.say("all live views will reload once a relay has published the reset")
 
 
 @_command
@@ -195,7 +195,7 @@ async def forget(
         if not await bus.execute("BUS.OUTBOX", "FORGET", name):
             known = [each[b"name"].decode(errors="replace") for each in await bus.execute("BUS.OUTBOX", "LIST")]
             output.fail(f"NAME must be an outbox of the bus, got {echoed(name)}. It has {', '.join(known) or 'none'}")
-    output.say(f"the bus has forgotten the outbox {name}")
+    output.say(f"removed the outbox {name} from the bus")
 
 
 def _wait_for_app(target: Target, app: str | None) -> None:
@@ -207,7 +207,7 @@ def _wait_for_app(target: Target, app: str | None) -> None:
         except ConnectionError as error:
             if str(error) != reported:
                 reported = str(error)
-                logger.warning("the outbox's events wait, because the bus fails: %s", reported)
+                logger.warning("outbox events are delayed because of a bus error: %s", reported)
             time.sleep(_ASK_S / 10)
 
 
@@ -236,7 +236,7 @@ def _explaining() -> Iterator[None]:
     except (ValueError, ImportError) as error:
         output.fail(str(error), code=output.USAGE)
     except DatabaseError as error:
-        output.fail(f"the database fails: {error}")
+        output.fail(f"the database request failed: {error}")
 
 
 def _url_of(context: typer.Context, typed: str | None, file: Path | None) -> str:

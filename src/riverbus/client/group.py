@@ -227,7 +227,12 @@ class Group(Items[Item]):
             await self.ack(message)
         except Unavailable as error:
             self._held.pop(cast(MessageId, message.id), None)
-            logger.warning("message %s of %s may come again, as its ack failed: %s", message.id, message.channel, error)
+            logger.warning(
+                "message %s of %s may be redelivered, because its acknowledgement failed: %s",
+                message.id,
+                message.channel,
+                error,
+            )
 
     async def close(self) -> None:
         """Leave the group, and immediately release unacknowledged messages to other consumers.

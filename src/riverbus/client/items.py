@@ -32,7 +32,7 @@ class Failover(NamedTuple):
     reason: str
 
     def __str__(self) -> str:
-        return f"{self.what}: now at {self.after}, before at {self.before} ({self.reason})"
+        return f"{self.what}: switched from {self.before} to {self.after} ({self.reason})"
 
 
 # An observer reports to a program what its bus is doing, for metrics, traces and logs.
@@ -78,7 +78,7 @@ def notify(hook: Callable[P, None], *arguments: P.args, **options: P.kwargs) -> 
     try:
         hook(*arguments, **options)
     except Exception:  # noqa: BLE001 - a mistake in a counter must not fail a publish
-        logger.exception("the observer of the bus has failed")
+        logger.exception("an observer callback raised an exception")
 
 
 def notify_failover(observer: Observer | None, failover: Failover, *, is_planned: bool) -> None:

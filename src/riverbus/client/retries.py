@@ -100,7 +100,7 @@ class Retries:
         what = f"message {message.id} of {message.channel}"
         delay_s = policy.delay_after(message.tries)
         if error is not None:
-            logger.warning("%s has failed in try %d of %d", what, message.tries, policy.max_tries, exc_info=error)
+            logger.warning("%s failed on attempt %d of %d", what, message.tries, policy.max_tries, exc_info=error)
         if message.tries < policy.max_tries:
             await self._retry_later(message, delay_s)
             return
@@ -111,12 +111,12 @@ class Retries:
             logger.error("%s stays pending until it can be added to the dead letters in %s: %s", what, stream, refusal)
             await self._retry_later(message, max(delay_s, DELAY_S))
         else:
-            logger.error("%s has no tries left, and was moved to the dead letters in %s", what, stream)
+            logger.error("%s has no attempts left, and was moved to the dead letters in %s", what, stream)
             await self.finish(message)
 
     async def _retry_later(self, message: Message, delay_s: float) -> None:
         if self._delay_slots.locked():
-            text = "a consumer of %s pauses: %d failed messages already wait for their next try"
+            text = "a consumer of %s is paused: %d failed messages are already waiting for a retry"
             logger.warning(text, message.channel, len(self._delays))
         await self._delay_slots.acquire()
         if self._is_stopped:  # the group gives the message back

@@ -85,5 +85,5 @@ class RiverbusManager(AsyncPubSubManager):  # type: ignore[misc] # python-socket
             try:
                 return await subscription.__aenter__()
             except riverbus.Unreachable as error:
-                logger.warning("this server does not hear the others yet: %s", error.reason)
+                logger.warning("this server is not receiving messages from the other servers yet: %s", error.reason)
                 await asyncio.sleep(TRY_AGAIN_S)

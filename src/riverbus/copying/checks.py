@@ -13,9 +13,9 @@ async def check_sides(source: Server, target: Server) -> None:
     await _check_mode(source)
     await check_target(target)
     if source.facts.get("master_link_status") == "down":
-        raise Stopped(f"{source} must have current data, and is a replica that has lost its master")
+        raise Stopped(f"{source} must have current data, but is a replica that has lost its master")
     if await _are_same(source, target):
-        raise Stopped(f"{source} and {target} must be different servers, and are the same")
+        raise Stopped(f"{source} and {target} must be different servers, but are the same")
 
 
 async def check_target(target: Server) -> None:

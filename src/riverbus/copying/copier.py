@@ -81,8 +81,8 @@ class Copier:
         limit = self.plan.max_delete
         if is_emptying and deleted:
             self.report.refusals.append(
-                f"the source is empty, and of the target's keys {deleted:,} would be deleted: "
-                "add --force if you mean to empty the target"
+                f"the source is empty, so {deleted:,} of the target's keys would be deleted: add --force if you mean "
+                "to empty the target"
             )
         if limit is not None and deleted + replaced > limit:
             self.report.refusals.append(
@@ -102,7 +102,9 @@ class Copier:
             report.skip("whether the source is being written", "it does not show INFO commandstats or COMMAND INFO")
         report.source_writes = [name.upper() for name in writes or []]
         if (blocked := source.figure("blocked_clients")) and not plan.is_dry:
-            report.warnings.append(f"clients still wait at the source, as workers do for jobs: {blocked:,}")
+            report.warnings.append(
+                f"clients are still blocked at the source, such as workers waiting for jobs: {blocked:,}"
+            )
         if self._eviction.is_on and not self._eviction.is_known:
             report.skip("which keys the target may evict", "Riverbus shows that from 0.7 on")
         for number, count in sorted(self._unseen.items()):
@@ -136,8 +138,8 @@ class Copier:
         for number, new_number in asked.items():
             if not await self._source.select(number):
                 if number in at_source or self.plan.databases:
-                    raise Stopped(f"{self._source} must allow SELECT {number}, and refuses it")
-                self.report.skip(f"the target's database {number}", "the source has none of that number")
+                    raise Stopped(f"{self._source} must allow SELECT {number}, but refuses it")
+                self.report.skip(f"the target's database {number}", "the source has no database with that number")
             elif await self._target.select(new_number):
                 self._databases[number] = new_number
             else:
@@ -149,7 +151,7 @@ class Copier:
         """Selects one database after the other at both sides."""
         for number, new_number in self._databases.items():
             if not (await self._source.select(number) and await self._target.select(new_number)):
-                raise Stopped(f"both sides must allow SELECT for database {number}, and one no longer does")
+                raise Stopped(f"both sides must allow SELECT for database {number}, but one no longer does")
             yield
 
     async def _batches(self, step: str, server: Server, pattern: bytes) -> AsyncIterator[list[bytes]]:
@@ -244,7 +246,7 @@ class Copier:
         """Counts the absent keys as missing after all, unless all were written and the target has evicted as many."""
         report = self.report
         if evicted:
-            report.warnings.append(f"the target has evicted {evicted:,} keys meanwhile: more memory would keep them")
+            report.warnings.append(f"the target has evicted {evicted:,} keys during the copy: add memory to keep them")
         absent = report.tolerated.count(EVICTED)
         if absent and (report.failures or absent > evicted):
             report.differences.merge(MISSING, report.tolerated.pop(EVICTED))
@@ -268,7 +270,9 @@ class Copier:
         report.disk_free = sizing.free_bytes(self._target, "stored_bytes", "stored_bytes_max")
         if self._eviction.is_on:
             policy = self._eviction.policy
-            report.warnings.append(f"the target evicts keys when it is full ({policy}), also those that it had before")
+            report.warnings.append(
+                f"the target evicts keys when it is full ({policy}), including keys that it had before the copy"
+            )
         async for group in self._compared("examining"):
             report.compared += len(group)
             for each in group:

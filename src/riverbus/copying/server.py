@@ -153,9 +153,9 @@ class Server:
         try:
             await self._connected()
         except HandshakeFailed as error:
-            raise Stopped(f"{self} fails the handshake: {error}") from None
+            raise Stopped(f"the handshake with {self} failed: {error}") from None
         except _TEMPORARY as error:
-            raise Stopped(f"{self} is out of reach: {error}. Check its URL, and that it runs") from None
+            raise Stopped(f"{self} is unreachable: {error}. Check the URL, and that the server is running") from None
         [probe] = await self.ask([(b"HPTTL", self.client_name.encode(), b"FIELDS", b"1", b"field")])
         self.has_field_deadlines = "unknown command" not in str(probe) and self.version >= (7, 2)
 
@@ -225,7 +225,7 @@ class Server:
             raise TooLarge
         for failure in [reply for reply in replies if isinstance(reply, Exception)]:
             if _is_full(failure):
-                raise Full(f"{self} is full: make room, and run the command again ({failure})")
+                raise Full(f"{self} is full: free some space, and run the command again ({failure})")
             if isinstance(failure, _TEMPORARY):
                 connection.retire("another node may answer")
                 raise Interrupted(str(failure))
@@ -241,7 +241,7 @@ class Server:
             except Interrupted as error:
                 if monotonic() > gives_up_at:
                     raise Stopped(
-                        f"{self} has not answered for {COPY_RETRY_S:.0f} s: {error}. Try again when it is back"
+                        f"{self} has not answered for {COPY_RETRY_S:.0f} s: {error}. Try again when it is available"
                     ) from None
             await backoff.wait()
 
@@ -259,7 +259,7 @@ class Server:
         try:
             return await self.call(*command)
         except Refused as error:
-            raise Stopped(f"{self} must allow {command[0].decode()}, and answers: {error}") from None
+            raise Stopped(f"{self} must allow {command[0].decode()}, but replied: {error}") from None
 
     async def timed(self, commands: Sequence[Command]) -> tuple[list[Any], Moment]:
         """Returns the replies to reads, and when they were executed. Slow ones, as in a failover, are repeated."""
@@ -274,7 +274,7 @@ class Server:
         """Returns what to add to a time of `now_ms` to get the server's time."""
         [reply], read_at = await self.timed([(b"TIME",)])
         if isinstance(reply, Refused):
-            raise Stopped(f"{self} must allow TIME, and answers: {reply}")
+            raise Stopped(f"{self} must allow TIME, but replied: {reply}")
         seconds, microseconds = map(int, reply)
         return seconds * 1000 + microseconds // 1000 - read_at.earliest
 
@@ -306,7 +306,7 @@ class Server:
         try:
             checked(await self.ask([(b"UNLINK", name) for name in names]))
         except Refused as error:
-            raise Stopped(f"{self} must allow UNLINK, and answers: {error}") from None
+            raise Stopped(f"{self} must allow UNLINK, but replied: {error}") from None
 
     async def select(self, database: int) -> bool:
         """Changes the database. Returns False if the server has none of this number, or refuses it."""

@@ -74,7 +74,7 @@ class Transactions:
     async def _watch(self, edits: Sequence[Edit]) -> bool:
         server = self._server
         if not await server.select(self._target.database):
-            raise Stopped(f"{server} must allow SELECT {self._target.database}, and no longer does")
+            raise Stopped(f"{server} must allow SELECT {self._target.database}, but no longer does")
         _, reply = await server.ask([(b"UNWATCH",), (b"WATCH", *(edit.name for edit in edits))])
         if isinstance(reply, Refused):
             await server.maybe(b"UNWATCH")  # otherwise Riverbus would reject the next EXEC

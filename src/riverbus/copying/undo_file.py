@@ -131,8 +131,8 @@ class UndoWriter:
                 self._announce(self.path)
                 return
         raise Stopped(
-            f"the undo file must be writable, and cannot be created ({'; '.join(problems)}). "
-            "Nothing was changed. Choose another location with --undo-file, or pass --undo-file /dev/null to do without"
+            f"the undo file cannot be created ({'; '.join(problems)}). Nothing was changed. Choose another location "
+            "with --undo-file, or pass --undo-file /dev/null to copy without an undo file"
         )
 
     def _create(self, path: Path) -> None:
@@ -263,7 +263,7 @@ class UndoReader:
         self._size = os.fstat(file.fileno()).st_size
         self._last = 0
         if file.read(len(_MAGIC)) != _MAGIC:
-            raise BadUndoFile(f"{path} must be an undo file of `riverbus copy`, and has other content")
+            raise BadUndoFile(f"{path} is not an undo file of `riverbus copy`")
         self.header = self._decoded(len(_MAGIC), Header)
         offset = len(_MAGIC)
         while frame := self._frame(offset):
@@ -347,4 +347,4 @@ class UndoReader:
                 offset += 1 + (_SEARCH_BYTES if at < 0 else at)
 
     def _damaged(self, offset: int) -> BadUndoFile:
-        return BadUndoFile(f"the undo file {self.path} must be intact, and is damaged at byte {offset:,}")
+        return BadUndoFile(f"the undo file {self.path} is damaged at byte {offset:,}")

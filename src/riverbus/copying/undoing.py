@@ -85,8 +85,8 @@ class Undoer:
             if not self._is_known and target.identity != header.identity:
                 # At the copy's source, every copied key would look like one that the undo must remove.
                 raise Stopped(
-                    f"{target} must be the server that the copy changed ({header.url}), and has another address and "
-                    "run ID. Nothing was changed. If that server has moved to this address, add --force"
+                    f"{target} must be the server that the copy changed ({header.url}), but has a different address "
+                    "and run ID. Nothing was changed. If that server has moved to this address, add --force"
                 )
             if not self._file.is_complete:
                 self.report.warnings.append(UNFINISHED)
@@ -103,7 +103,7 @@ class Undoer:
 
     async def _select(self, database: int) -> None:
         if not await self._target.select(database):
-            raise Stopped(f"{self._target} must allow SELECT {database}, and refuses it")
+            raise Stopped(f"{self._target} must allow SELECT {database}, but refuses it")
 
     async def _remove_unfinished(self, databases: Sequence[int]) -> None:
         for database in databases:

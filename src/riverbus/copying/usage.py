@@ -85,7 +85,7 @@ class _Usage:
         if source.is_replica:
             self.report.skip("the master's clients and their commands", "the source is a replica")
         if source.is_riverbus and source.figure("nodes") > 1:
-            self.report.skip("the commands at the source's other nodes", "each node counts its own")
+            self.report.skip("the commands at the source's other nodes", "each node has its own statistics")
         if "config|resetstat" in self.used:
             self.report.skip("earlier commands", "the source's statistics were cleared by CONFIG RESETSTAT")
             return
@@ -171,7 +171,7 @@ class _Usage:
             self.report.skip("the number of clients", "INFO has no connected_clients or maxclients")
         elif connected - 1 > allowed:  # one is the copy
             self.report.obstacles.append(
-                f"the source has {connected - 1:,} clients, and the target takes {allowed:,}: raise its limit"
+                f"the source has {connected - 1:,} clients, but the target allows only {allowed:,}: raise its limit"
             )
 
     def check_tracking(self) -> None:
@@ -189,7 +189,8 @@ class _Usage:
     def check_scripts(self) -> None:
         if self.used.keys() & {"evalsha", "evalsha_ro", "script|load"}:
             self.report.advice.append(
-                "cached scripts are not copied: check that programs load theirs after NOSCRIPT, as most libraries do"
+                "cached scripts are not copied: check that your programs reload their scripts after NOSCRIPT, as "
+                "most libraries do"
             )
 
     async def check_topology(self) -> None:
@@ -202,7 +203,7 @@ class _Usage:
         elif self.source.figure("connected_slaves"):
             advice.append("the source has replicas, which won't follow the target: move their readers too")
         if await self.source.maybe(b"PUBSUB", b"CHANNELS", b"__sentinel__:hello"):
-            advice.append("Sentinels watch the source: give their clients the target's addresses")
+            advice.append("Sentinels watch the source: configure their clients with the target's addresses")
 
 
 def _event_flags(setting: str) -> set[str]:

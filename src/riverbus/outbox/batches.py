@@ -38,10 +38,11 @@ logger = logging.getLogger("riverbus.outbox")
 
 _RESET_ROW = Row(0, RESET_CHANNEL, RESET_EVENT, "{}", None, False)
 _DISAGREEMENT = (
-    "the outbox %r is at batch %d in its database, and at another batch %d on the bus, so all pages load again. "
-    "Unless one of them has lost data, another database uses this name, or another relay has another bus or app"
+    "the outbox %r is at batch %d in its database, but the bus has a different batch %d, so all live views will "
+    "reload. If neither side has lost data, another database uses this outbox name, or another relay publishes to a "
+    "different bus or app"
 )
-_RESTARTED_IDS = "the IDs of the outbox %r have restarted: row %d is newer than row %d. All pages load again"
+_RESTARTED_IDS = "the IDs of the outbox %r have restarted: row %d is newer than row %d. All live views will reload"
 # PostgreSQL reads the clock just after it assigns the ID, and the process may be descheduled in between.
 _ID_TO_CLOCK_MS_MAX = 250
 _encode = msgspec.json.Encoder().encode
@@ -173,14 +174,16 @@ class Batches:
         for row in rows:
             reason = reasons[row.id]
             if row.event == RESET_EVENT:
-                logger.error("the bus has refused a reset of the pages of %r: %r", row.channel, reason)
+                logger.error("the bus rejected a reset of the live views of %r: %r", row.channel, reason)
                 if row.channel == RESET_CHANNEL:  # no other channel reaches the pages, so an operator must know
                     self._database.keep_refused_reset(reason)
                 else:
                     self._database.send_indirect_reset(row.channel)
                 continue
             self._database.keep_refused(self._last, row, reason)
-            logger.error("row %d for %r is kept in riverbus_outbox_refused: %r", row.id, row.channel, reason)
+            logger.error(
+                "row %d for %r was rejected, and is kept in riverbus_outbox_refused: %r", row.id, row.channel, reason
+            )
             stale_channels[row.channel] = None
         for channel in stale_channels:
             self._database.send_reset(channel)

@@ -28,8 +28,8 @@ _REPORT_S = 5.0
 _WARN_AGAIN_S = 60.0
 _BUS_DEADLINE_S = 5.0
 _NO_APP = (
-    "the relay must name its app, since all apps of this bus have a prefix and no browser would get its events. "
-    "Give --app ID, or app= in Python: see `riverbus app list`"
+    "the relay must specify an app, because all apps of this bus have a prefix, so no browser would receive the "
+    "events. Pass --app ID, or app= in Python: see `riverbus app list`"
 )
 _NAME = re.compile(rf"[A-Za-z0-9_.\-]{{1,{limits.SQL_OUTBOX_NAME_LENGTH_MAX}}}")
 
@@ -169,13 +169,15 @@ class Relay:
     def _on_failure(self, bus: sync.Bus, error: Exception) -> None:
         is_expected = isinstance(error, BusError | DatabaseError)
         if isinstance(error, BusError):
-            problem = f"the bus fails: {error}"
+            problem = f"the bus request failed: {error}"
             if isinstance(error, Refused) and error.code == "NOPERM":
                 problem += f". The relay's user needs BUS.APP, @pubsub and the channel {self._prefix + self._name!r}"
         else:
             self._primary.close()
-            problem = f"the database fails: {error}" if is_expected else f"the relay fails: {type(error).__name__}"
-        self._log_problem("the outbox's events wait, because %s", problem, None if is_expected else error)
+            problem = (
+                f"the database request failed: {error}" if is_expected else f"the relay failed: {type(error).__name__}"
+            )
+        self._log_problem("outbox events are delayed because %s", problem, None if is_expected else error)
         is_bus_down = isinstance(error, BusError) and not isinstance(error, Refused)
         if not is_bus_down:
             self._report_problem(bus, problem)

@@ -194,7 +194,7 @@ class AdminNode(Driver, Service):
         if self.engine is None or not (self._takes_clients or waits_for_level):
             awaited = [] if self.links is None or self.links.identity.is_bootstrapped else self.links.awaited()
             if self.member is not None and self.member.trouble is not None:
-                awaited = [f"this node is not let into the cluster: {self.member.trouble}"]
+                awaited = [f"this node was not admitted to the cluster: {self.member.trouble}"]
             return awaited or ["this node is starting"]
         reasons = self.engine.unready() or ([] if self.workers is None else self.workers.unready())
         return [*reasons, *self.links.troubles()] if reasons and self.links is not None else reasons
@@ -260,7 +260,7 @@ class AdminNode(Driver, Service):
         if not trouble and self.links is not None and self.links.bulk is not None and self.links.bulk.progress:
             trouble = f"it is fetching {self.links.bulk.progress}"
         elif failures and not engine.membership.regrouping.is_caught_up:
-            trouble = f"it can't get all shards: {failures[0]}"
+            trouble = f"it cannot fetch all shards: {failures[0]}"
         return Seen([] if self.links is None else self.links.visitors.report(), trouble, self._lag_s())
 
     async def about(self, report_name: str, given: Mapping[str, str], is_alone: bool = False) -> dict[str, object]:

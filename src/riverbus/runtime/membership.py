@@ -183,7 +183,7 @@ class LocalMember:
         self._identity.seat()
         if self._identity.is_caught_up:
             engine.membership.regrouping.is_caught_up = True
-            log.info("this node has all shards", node=self._identity.node_id)
+            log.info("this node has caught up on all shards", node=self._identity.node_id)
 
     @staticmethod
     def _must_stay(engine: Engine) -> set[int] | None:
@@ -236,7 +236,7 @@ class LocalMember:
         def changed(outcome: Membership | Refusal | BusError) -> None:
             if isinstance(outcome, Membership):
                 if is_news:
-                    log.info("let a node in", node=theirs.node_id, address=request.address)
+                    log.info("admitted a node to the cluster", node=theirs.node_id, address=request.address)
                 visitors.let_in(theirs.node_id)
                 answer(Known(to_bytes(outcome)))
             else:
@@ -265,6 +265,6 @@ class LocalMember:
             return
         if any(member.peer in half for shard in engine.shards for half in shard.replica.electorate.halves):
             raise Refusal(
-                f"node {theirs.node_id} votes already, and does not know it: its data directory is an old copy. "
-                f"Give it an empty one, and run `riverbus member replace {theirs.node_id}`"
+                f"node {theirs.node_id} is already a voter, but has no record of that: its data directory is an old "
+                f"copy. Start it with an empty directory, and run `riverbus member replace {theirs.node_id}`"
             )

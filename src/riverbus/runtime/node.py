@@ -120,7 +120,7 @@ class Node(AdminNode):
         try:
             await self._socket.start_in(data)
         except OSError as error:  # a full disk, or a file system without sockets
-            log.warning("there is no admin socket: the admin port takes an operator's requests", reason=str(error))
+            log.warning("cannot create the admin socket: operator requests must use the admin port", reason=str(error))
         links = self.links = PeerLinks(
             self.loop,
             identity,
@@ -170,7 +170,8 @@ class Node(AdminNode):
             assert self.member is not None
             self.member.poll(self.ready_engine())  # writes the level down, so that the next start does not log this
             log.info(
-                f"the data was raised to a newer level: releases before {RELEASES[SERVED_MIN]} can't open it any more",
+                f"the data was upgraded to a newer format version: releases before {RELEASES[SERVED_MIN]} can no "
+                "longer open it",
                 from_level=stored.level,
                 to_level=self.ready_engine().members.membership.level,
             )
@@ -192,7 +193,7 @@ class Node(AdminNode):
         reached = self._level_reached = self.loop.create_future()
         await self._wait_for(reached, OPEN_S)
         if not reached.done() and not self.stopped.done():
-            log.info("this node takes no clients yet", reasons=self.unready())
+            log.info("this node is not accepting clients yet", reasons=self.unready())
             self._manager.start()  # the manager may start the other nodes only after this one
             await self._wait_for(reached)
 
@@ -289,7 +290,7 @@ class Node(AdminNode):
                 await has_handed_over.wait()
                 await self._send_away(engine)
         except TimeoutError:
-            log.warning("this node stops before all is handed over: node.leave is over")
+            log.warning("graceful shutdown timed out (node.leave): stopping before the handover is complete")
         self.stop()
 
     async def _retire(self, engine: Engine) -> None:
@@ -362,7 +363,7 @@ class Node(AdminNode):
             edge_secrets = FeedPort.read_secrets(config, self._secret)
             self.accounts.configure(config)
         except ConfigError as error:
-            log.error("the changed configuration is not taken: the old settings go on", problems=error.problems)
+            log.error("configuration reload failed: the previous settings remain in effect", problems=error.problems)
             if self.workers is not None:
                 self.workers.read_certificates()
             raise

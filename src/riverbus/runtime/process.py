@@ -159,7 +159,7 @@ class Process(TurnDriver):
         """Treats an exception that no callback handled as an internal error: logs the traceback and stops the
         process.
         """
-        error, message = context.get("exception"), str(context.get("message", "an error that nobody handled"))
+        error, message = context.get("exception"), str(context.get("message", "an unhandled error"))
         cause = error if isinstance(error, BaseException) else None
         self._log_failure(message, error=repr(error), exc_info=cause)
         self.fail(cause or self.failures[0](message))
@@ -204,7 +204,7 @@ class Service(Process):
     def _on_reloaded(self, taken: list[str], needs_restart: list[str]) -> None:
         if any(name.startswith("log.") for name in taken):
             logs.configure(self.config.log.level, self.config.log.format)
-        log.info("the configuration was read again", taken=taken, needs_restart=needs_restart)
+        log.info("the configuration was reloaded", taken=taken, needs_restart=needs_restart)
 
     def _begin_closing(self, *tasks: asyncio.Task[None] | None) -> None:
         """Cancels the drain and the given tasks, and stops the stall watch and the reports to the service manager."""
@@ -268,5 +268,5 @@ class ServiceManager:
             pass  # the manager is busy, and the next report repeats the same state
         except OSError as error:
             if self._is_heard:
-                log.warning("the service manager does not hear this node", reason=error.strerror or str(error))
+                log.warning("cannot notify the service manager", reason=error.strerror or str(error))
             self._is_heard = False

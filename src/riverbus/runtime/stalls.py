@@ -144,7 +144,7 @@ class StallWatch:
             if len(self._said) >= _KEPT:
                 self._said.clear()
             self._said[function] = now
-            log.warning("the event loop was held: all clients had to wait", ms=round(seconds * 1000), calls=stack)
+            log.warning("the event loop was blocked: all clients had to wait", ms=round(seconds * 1000), calls=stack)
 
     # --- the thread ---------------------------------------------------------------------------------------------------
 

@@ -43,7 +43,7 @@ def test_an_old_cluster_writes_nothing_until_all_voters_are_there_and_then_raise
     world = without_third(level)
     engine = world.nodes[0].engine
     assert f"the data is at level {level}" in engine.unready()[-1]
-    assert "node 3 is not in reach" in engine.unready()[-1]
+    assert "node 3 is unreachable" in engine.unready()[-1]
     assert all(shard.is_current and shard.replica.machine.time_ms == 0 for shard in engine.shards)
     world.nodes[2].start()
     assert served_levels(world, world.nodes) == {SERVED_MIN}

@@ -47,7 +47,7 @@ def test_one_gateway_too_many(monkeypatch):
     home = Home()
     first, second = home.add_gateway(), home.add_gateway()
     assert (first.gateway.is_started, second.gateway.is_started) == (True, False)
-    assert second.up.reason == "the home has ended the link: this node has 1 gateways already"
+    assert second.up.reason == "the upstream node closed the link: this node has 1 gateways already"
 
 
 def test_a_gateway_refuses_a_home_of_another_cluster():
@@ -68,7 +68,7 @@ def test_either_end_gives_up_a_silent_link():
     deaf, mute = home.add_gateway(), home.add_gateway()
     deaf.down.is_stalled = mute.up.is_stalled = deaf.gateway.has_other_homes = True
     home.advance(limits.HOME_SILENT_S + 0.2)
-    assert (deaf.up.reason, mute.down.reason) == ("the home was silent for 1.5 s", None)
+    assert (deaf.up.reason, mute.down.reason) == ("the upstream node was silent for 1.5 s", None)
     home.advance(limits.GATEWAY_SILENT_S)
     assert mute.down.reason == "the gateway was silent for 10 s"
 

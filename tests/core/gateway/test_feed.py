@@ -224,7 +224,7 @@ def test_a_new_home_that_lacks_entries_is_left_at_once_if_it_is_catching_up(monk
         monkeypatch.setattr(type(other.registry.backend), "await_strict_read_index", lambda *_: None)
     linked.link()
     other.advance(0.5)
-    assert linked.up.reason == ("the home is catching up" if is_catching_up else None)
+    assert linked.up.reason == ("the upstream node is catching up" if is_catching_up else None)
 
 
 def test_a_publish_without_a_home_fails_in_time_and_has_no_effect(home, linked):
@@ -234,6 +234,6 @@ def test_a_publish_without_a_home_fails_in_time_and_has_no_effect(home, linked):
     home.advance(limits.EDGE_CUT_OFF_S - 0.2)
     assert client.read() == []
     home.advance(0.4)
-    assert str(client.read()[0]).startswith("CLUSTERDOWN this gateway has no home")
+    assert str(client.read()[0]).startswith("CLUSTERDOWN this gateway has no reachable upstream node")
     linked.link()
     assert client.do("BUS.LEN a") == 0

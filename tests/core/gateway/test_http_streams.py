@@ -244,7 +244,7 @@ def test_without_a_home_a_read_fails_after_the_wait(home, linked, writer):
     linked.cut()
     get = Get(linked.gateway)
     home.advance(limits.FAILOVER_WAIT_S + 0.3)
-    assert [str(each) for each in get.got] == ["CLUSTERDOWN this gateway has no home in reach; retry is safe"]
+    assert [str(each) for each in get.got] == ["CLUSTERDOWN this gateway has no reachable upstream node; retry is safe"]
 
 
 def test_followed_streams_are_bounded_and_forgotten(home, linked, writer, monkeypatch):

@@ -84,11 +84,11 @@ def test_an_invitation_is_taken_back_without_a_trace() -> None:
         (lambda: THREE.invite(0), "from 1 to 4294967295, got 0"),
         (
             lambda: THREE.drain(1, True).drain(2, True).drain(3, True),
-            "node 3 is the last one that may lead: end the drain of another one first",
+            "node 3 is the last node that can be a leader: end the drain of another node first",
         ),
         (lambda: THREE.invite(4).pin(0, 4), "node 4 does not vote"),
         (lambda: THREE.drain(1, True).pin(0, 1), "run `riverbus drain 1 --end` first"),
-        (lambda: THREE.leave(1).leave(2), "no majority while nodes 1 are away"),
+        (lambda: THREE.leave(1).leave(2), "no majority while nodes 1 are down"),
     ],
 )
 def test_what_cannot_be_done_is_refused_with_the_reason(change: object, reason: str) -> None:
@@ -123,7 +123,9 @@ OLD, NEW = NodeFacts(levels=Levels(1, 1)), NodeFacts("moved:7100", "moved:6380",
 
 def test_the_level_rises_once_all_members_can_work_at_it() -> None:
     invited = THREE.invite(4)  # who has not come yet does not count
-    with pytest.raises(Refusal, match=r"^level 2 has to wait: node 2 runs an older release; node 3 is not in reach\. "):
+    with pytest.raises(
+        Refusal, match=r"^level 2 cannot be enabled yet: node 2 runs an older release; node 3 is unreachable\. "
+    ):
         invited.finalize({1: NEW, 2: OLD})
     finished = invited.finalize({1: NEW, 2: NEW, 3: NEW})
     assert (finished.level, finished.version) == (2, invited.version + 1)

@@ -40,7 +40,7 @@ def test_a_node_with_its_second_disk_is_named_as_operators_know_it() -> None:
     again = peer_of(3, 1)
     membership = Members.founding(1, (1, 2, 3)).membership.replace(3).enter(3, f"{99:032x}", NodeFacts())
     members, links, shard = Members(1, membership), FakeLinks(), shard_of((1, 2, again), leader=again)
-    assert reasons(members, links, shard)[0] == "no majority: nodes [2, 3.1] are out of reach"
+    assert reasons(members, links, shard)[0] == "no majority: nodes [2, 3.1] are unreachable"
     links.up.add(2)
     assert "no link to node 3.1, which leads" in str(leader_fault(shard.replica, members, links))
 
@@ -61,4 +61,4 @@ def test_only_who_votes_already_is_missed_for_a_majority(
     halves: list[tuple[int, ...]], up: tuple[int, ...], missing: str
 ) -> None:
     found = reasons(Members.founding(1, range(1, 6)), FakeLinks(*up), shard_of(*halves, leader=1))
-    assert found == ([f"no majority: nodes {missing} are out of reach"] if missing else [])
+    assert found == ([f"no majority: nodes {missing} are unreachable"] if missing else [])

@@ -58,9 +58,9 @@ def test_a_flipped_bit_anywhere_is_found() -> None:
 def test_a_backup_that_was_cut_off_says_so_and_what_follows_its_end_is_found() -> None:
     data = whole()
     for size in {0, 5, 8, 20, len(data) // 2, *range(len(data) - 60, len(data))}:
-        with pytest.raises(BadBackup, match=f"cut off after {size} bytes"):
+        with pytest.raises(BadBackup, match=f"truncated after {size} bytes"):
             read(data[:size])
-    with pytest.raises(BadBackup, match="behind its end"):
+    with pytest.raises(BadBackup, match="after its end"):
         read(data + b"\n")
 
 
@@ -82,7 +82,7 @@ def test_a_node_that_could_not_go_on_says_why() -> None:
 
 
 def test_other_files_and_newer_formats_are_named() -> None:
-    with pytest.raises(BadBackup, match="no backup of Riverbus"):
+    with pytest.raises(BadBackup, match="not a Riverbus backup"):
         read(b"PK\x03\x04 and more than eight bytes")
     payload = msgspec.json.encode({"format": 9, "cluster": 5})
     with pytest.raises(BadBackup, match="has format 9, and this version of Riverbus knows 1"):

@@ -91,8 +91,8 @@ def test_the_docs_say_what_every_line_of_the_log_means() -> None:
 def test_the_docs_name_the_release_that_a_data_upgrade_logs() -> None:
     """The event names the oldest release that can still open the data, which changes with each format version."""
     page = (Path(__file__).parents[3] / "docs/reference/log-events.md").read_text()
-    [event] = [event for event in logged_events() if event.startswith("the data was raised")]
-    [row] = [line for line in page.splitlines() if "`the data was raised" in line]
+    [event] = [event for event in logged_events() if event.startswith("the data was upgraded")]
+    [row] = [line for line in page.splitlines() if "`the data was upgraded" in line]
     release = RELEASES[SERVED_MIN]
     assert f"`{event.replace('{', release)}`" in row
     assert set(re.findall(r"before (\d+\.\d+)", row)) == {release}

@@ -34,7 +34,7 @@ def test_what_all_nodes_tell_of_visitors_and_of_themselves_is_joined() -> None:
     assert found["trouble"] == ""
 
 
-@pytest.mark.parametrize(("removed", "trouble"), [((), "too many voters are out of"), ((1, 2), "")])
+@pytest.mark.parametrize(("removed", "trouble"), [((), "too many voters are unreachable"), ((1, 2), "")])
 def test_a_node_that_was_removed_and_left_alone_does_not_call_for_a_majority(
     removed: tuple[int, ...], trouble: str
 ) -> None:
@@ -48,4 +48,4 @@ def test_a_node_that_was_removed_and_left_alone_does_not_call_for_a_majority(
         members=members, links=links, membership=SimpleNamespace(regrouping=regrouping), shards=shards
     )
     found = with_seen(members_of(engine, lambda _: "closed by the peer"), {"nodes": {}})
-    assert str(found["trouble"])[:26] == trouble
+    assert str(found["trouble"])[:31] == trouble

@@ -274,10 +274,15 @@ async def test_the_socket_needs_no_token_and_only_its_user_can_open_it(tmp_path:
             {"1": "voter", "2": "voter", "3": "voter", "4": "learner"},
         ),
         ("/members/replace", {"nodes": [3]}, 200, {"1": "voter", "2": "voter", "3": "gone", "3.1": "voter"}),
-        ("/members/replace", {"nodes": [3, 2]}, 409, "node 2 is in reach, so its disk is not lost"),
+        ("/members/replace", {"nodes": [3, 2]}, 409, "node 2 is reachable, so its disk is not lost"),
         ("/members/remove", {"nodes": [3, 9]}, 409, "there is no node 9: the cluster has 1, 2"),
         ("/members/remove", {"nodes": [1, 2, 3]}, 409, "node 3 is the last voter: add another node first"),
-        ("/members/remove", {"nodes": [2]}, 409, "the rest would be no majority, as node 3 is out of reach"),
+        (
+            "/members/remove",
+            {"nodes": [2]},
+            409,
+            "the remaining voters would have no majority, because node 3 is unreachable",
+        ),
         ("/members/demote", {"nodes": [1]}, 409, "start it again or remove it first"),
         ("/members/remove", {"nodes": []}, 400, 'node numbers, as in {"nodes": [4, 5]}, got []'),
         ("/members/remove", {"nodes": ["1"]}, 400, "nodes must be a list of 1 to 64 node numbers"),
@@ -307,7 +312,7 @@ async def test_a_change_of_the_members_is_carried_out_or_refused_as_a_whole(
 @pytest.mark.parametrize(
     ("asked", "status", "said"),
     [
-        ({}, 409, f"level {LEVEL} has to wait: node 3 is not in reach. Start it, or add `--without 3`"),
+        ({}, 409, f"level {LEVEL} cannot be enabled yet: node 3 is unreachable. Start it, or add `--without 3`"),
         ({"without": [3]}, 200, {"level": LEVEL}),
         ({"without": [7]}, 409, "there is no node 7: the cluster has 1, 2, 3"),
         (
@@ -381,9 +386,9 @@ async def test_without_a_majority_the_missing_nodes_are_named_and_the_last_resor
         ):
             answer = await client.request(method, path, json=asked, headers=bearer("to operate"))
             [reason] = answer.json()["reasons"]
-            assert (answer.status_code, reason[:62]) == (
+            assert (answer.status_code, reason[:64]) == (
                 503,
-                "too many voters are out of this node's reach: node 2, 3. Start",
+                "too many voters are unreachable from this node: node 2, 3. Start",
             )
             assert "riverbus salvage" in reason
             assert reason.endswith("Nothing was changed") == (method == "POST")

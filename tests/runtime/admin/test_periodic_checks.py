@@ -53,7 +53,7 @@ def test_the_odd_replica_is_named_though_no_two_nodes_are_at_the_same_entry() ->
     assert text.startswith("the replica of shard 0 on node 3.1 differs from those on node 1, 2, which agree: ")
     assert text.endswith("riverbus member replace 3")
     del answers[2]
-    assert "on node 1 and node 3.1 differ: no majority says which is right" in differing(answers)[REPLICAS]
+    assert "on node 1 and node 3.1 differ: no majority shows which replica is correct" in differing(answers)[REPLICAS]
 
 
 def test_nodes_that_are_behind_new_or_older_are_no_trouble() -> None:

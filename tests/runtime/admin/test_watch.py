@@ -29,7 +29,7 @@ def test_changes_of_a_node_are_lines_of_its_log() -> None:
     status.disk_full = True
     assert (said(), said()) == (["the disk is full: publishes are refused"], [])
     status.disk_full = False
-    assert said() == ["the disk has room again: publishes are taken"]
+    assert said() == ["the disk has free space again: publishes are accepted"]
 
     status.reasons.clear()
     status.shards[0].role = "follower"
@@ -42,7 +42,7 @@ def test_changes_of_a_node_are_lines_of_its_log() -> None:
         "this node takes writes again",
         "this node leads fewer shards",
         *["a login was refused"] * REFUSALS_SHOWN,
-        "more was refused: see ACL LOG",
+        "more requests were denied: see ACL LOG",
         GIVEN_UP[WINDOW_PASSED],
         GIVEN_UP[REPLIES_UNREAD],
     ]

@@ -44,7 +44,7 @@ def running(monkeypatch, script, size=4 * limits.MIB, sent=None):
 @pytest.mark.parametrize(("job", "size"), [("times", 0), ("store", 1), ("store", 4 * limits.MIB)])
 async def test_a_hung_child_is_ended(monkeypatch, children, job, size):
     monkeypatch.setattr(limits, "BACKUP_LIST_S" if job == "times" else "BACKUP_STALL_S", 0.05)
-    with pytest.raises(BackupFailed, match="/backups has stalled"):
+    with pytest.raises(BackupFailed, match="/backups stalled"):
         await getattr(running(monkeypatch, "exec sleep 60", size), job)(SETTINGS)
     assert children[0].returncode == -signal.SIGTERM
 

@@ -145,7 +145,7 @@ async def test_a_client_at_the_address_of_a_balancer_reads_why_it_is_refused(
     ("data", "reason"),
     [
         (b"PROXY UNKNOWN\nPING\r\n", "the PROXY protocol header is invalid: its line must end with CR and LF"),
-        (HEADERS[1][:-1], "no PROXY protocol header within 0.05 s, which resp.proxy_protocol asks for"),
+        (HEADERS[1][:-1], "no PROXY protocol header within 0.05 s, although resp.proxy_protocol requires one"),
     ],
 )
 async def test_an_invalid_or_late_header_ends_the_connection(
@@ -179,7 +179,10 @@ async def test_connections_that_wait_for_a_header_are_limited_and_keep_nobody_ou
         with capture_logs() as logs:
             silent = [await front.connect() for _ in range(5)]
             assert await (await sending(front, HEADERS[0] + b"PING\r\n")).line() == b"+PONG"
-        assert (reasons(logs), waiting(front)) == (["too many connections wait for their header"], 2)
+        assert (reasons(logs), waiting(front)) == (
+            ["too many connections are waiting to send a PROXY protocol header"],
+            2,
+        )
         front.clients.refuse_all()
         assert [await client.rest() for client in silent] == [b""] * 5
 

@@ -52,8 +52,8 @@ def test_a_warning_is_logged_once_a_minute_while_its_words_change() -> None:
         "reaches back 0 s",
         "differs",
         "reaches back 61 s",
-        "no more to say about: history",
-        "no more to say about: configuration",
+        "warning cleared: history",
+        "warning cleared: configuration",
     ]
 
 

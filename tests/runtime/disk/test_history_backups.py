@@ -94,5 +94,5 @@ async def test_a_reader_that_stalls_loses_its_backup(tmp_path, monkeypatch):
         async for part in await node.backup():
             parts.append(part)
             await pace(0.01)
-    with pytest.raises(BadBackup, match="the backup's reader took nothing"):
+    with pytest.raises(BadBackup, match="the client read no backup data"):
         drain(b"".join(parts))

@@ -106,7 +106,7 @@ async def test_a_reader_that_goes_away_ends_the_backup(tmp_path: Path) -> None:
         async with started_node(tmp_path) as node, aclosing(await node.backup()) as parts:
             await anext(parts)
     [line] = [line for line in logged if line["event"] == "a backup was not finished"]
-    assert line["reason"] == "its reader has gone, or this node stops"
+    assert line["reason"] == "the client disconnected, or this node is stopping"
 
 
 async def test_a_node_stops_at_once_though_somebody_reads_a_backup(tmp_path: Path, monkeypatch) -> None:

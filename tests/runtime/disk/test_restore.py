@@ -89,7 +89,7 @@ def test_a_directory_with_anything_in_it_is_left_as_it_is(tmp_path: Path) -> Non
     data = tmp_path / "data"
     data.mkdir()
     (data / "precious").write_bytes(b"x")
-    with backup.open("rb") as file, pytest.raises(FileExistsError, match=r"not empty \(there is precious\)"):
+    with backup.open("rb") as file, pytest.raises(FileExistsError, match=r"not empty \(it contains precious\)"):
         restore(file, data, 1)
     assert [path.name for path in data.iterdir()] == ["precious"]
     (data / "precious").rename(data / "lost+found")
@@ -101,7 +101,7 @@ def test_a_directory_with_anything_in_it_is_left_as_it_is(tmp_path: Path) -> Non
 def test_a_damaged_backup_leaves_nothing_behind(tmp_path: Path) -> None:
     whole = small_backup(tmp_path / "backup").read_bytes()
     for cut in (len(whole) // 2, len(whole) - 1):
-        with pytest.raises(BadBackup, match="cut off"):
+        with pytest.raises(BadBackup, match="truncated"):
             restore(io.BytesIO(whole[:cut]), tmp_path / "data", 1)
         assert not (tmp_path / "data").exists()
 

@@ -66,7 +66,7 @@ def test_sources_that_do_not_belong_together_are_refused(tmp_path: Path, directo
     with pytest.raises(SalvageError, match="no directory of a node is among these"):
         salvaged(tmp_path, backup)
     (tmp_path / "text").write_text("some text")
-    with pytest.raises(SalvageError, match=r"text: this is no backup of Riverbus"):
+    with pytest.raises(SalvageError, match=r"text: this is not a Riverbus backup"):
         salvaged(tmp_path, directory, tmp_path / "text")
     with pytest.raises(IdentityError, match="no data directory"):
         salvaged(tmp_path, directory / "snapshots")
@@ -259,7 +259,7 @@ def test_of_a_backup_that_was_cut_off_the_whole_shards_are_left(tmp_path: Path, 
     cut.write_bytes(whole[: len(whole) * 3 // 4])
     counts, faults = kept(tmp_path, cut)
     assert sorted(counts) == [0, 40]
-    assert "cut off after" in faults[0]
+    assert "truncated after" in faults[0]
 
 
 def test_a_node_that_had_not_got_all_shards_is_not_taken_for_an_empty_cluster(tmp_path: Path) -> None:

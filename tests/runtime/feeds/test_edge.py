@@ -71,11 +71,16 @@ async def test_refusals_are_in_both_logs_and_a_secret_is_rotated_and_revoked(tmp
     async with with_edges(tmp_path, nodes=1) as (cluster, [edge]):
         [node], secrets = cluster.nodes, tmp_path / "edge-secrets"
         home = home_of(node)
-        for data, reason in ((b"PING\r\n", "another protocol"), (encode(Hello(VERSION + 1, b"")), "of the feed")):
+        for data, reason in (
+            (b"PING\r\n", "another protocol"),
+            (encode(Hello(VERSION + 1, b"")), "feed protocol version"),
+        ):
             assert reason.encode() in await answer_to(home, data)
             await node.wait_says(reason)
         told = await bad_feed(home)
-        await until(lambda: re.search(r"an edge is gone.*babbler|babbler.*an edge is gone", node.log_text()), "logged")
+        await until(
+            lambda: re.search(r"an edge disconnected.*babbler|babbler.*an edge disconnected", node.log_text()), "logged"
+        )
         assert b"frame" in told
 
         async with client_of(edge) as client, client.pubsub() as subscriber, client_of(node) as publisher:
@@ -87,7 +92,7 @@ async def test_refusals_are_in_both_logs_and_a_secret_is_rotated_and_revoked(tmp
             node.process.send_signal(signal.SIGHUP)
             await node.wait_says("its secret is revoked")
             for server in (node, edge):
-                await server.wait_says("secret is not in the home's gateway.secret_file")
+                await server.wait_says("secret is not in the upstream node's gateway.secret_file")
             code, body = await edge.get("/readyz")
             assert (code, b"secret is not in" in body) == (503, True)
             await publisher.publish("news", "meanwhile")
@@ -121,8 +126,8 @@ async def test_tls_protects_the_link_and_all_ports_and_each_mistake_is_named(tmp
         async with connect(url, ssl=authority.client(), proxy=None) as page:
             assert "connection_established" in await page.recv()
         await node.wait_says("it does not speak TLS")
-        await without_tls.wait_says("has it TLS?")
-        await without_tls.wait_says("the home speaks another protocol")
+        await without_tls.wait_says("that it has TLS enabled")
+        await without_tls.wait_says("the upstream node speaks another protocol")
         await wary.wait_says("its certificate is refused")
         assert (await without_tls.get("/livez"))[0] == 200
         assert await without_tls.stop() == 0

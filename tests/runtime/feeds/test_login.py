@@ -56,8 +56,8 @@ def test_any_listed_secret_logs_in_and_is_never_sent(secret):
 @pytest.mark.parametrize(
     ("given", "reason"),
     [
-        ({"secret": b"a secret of somebody else"}, "secret is not in the home's gateway.secret_file"),
-        ({"version": VERSION + 1}, f"edge speaks version {VERSION + 1} of the feed, the home {VERSION}"),
+        ({"secret": b"a secret of somebody else"}, "secret is not in the upstream node's gateway.secret_file"),
+        ({"version": VERSION + 1}, f"version {VERSION + 1}, but the upstream node uses {VERSION}"),
         ({"cluster_id": "theirs"}, "serves another cluster, theirs"),
         ({"name": ""}, "lacks its name"),
         ({"name": "two\nlines"}, "bad frame"),
@@ -82,7 +82,7 @@ def test_a_proof_works_in_no_other_login_and_not_backwards():
     pair = Pair()
     pair.edge.start()
     pair.edge.receive(encode(Hello(VERSION, b"home")))
-    with pytest.raises(LoginError, match="the home does not know"):
+    with pytest.raises(LoginError, match="the upstream node does not know"):
         pair.edge.receive(pair.up[1])
 
 
@@ -97,8 +97,8 @@ def test_a_proof_works_in_no_other_login_and_not_backwards():
         (MAGIC + b'{"type": "Refused", "reason": "\xff"}\n', "bad frame"),
         (MAGIC + b'{"a":' + b"[" * 4000 + b"\n", "bad frame"),
         (MAGIC + b'{"type": "Future", "version": 999}\n', "version 999"),
-        (encode(Proof(b"")), "a Proof out of turn"),
-        (encode(Hello(VERSION, b"", "edge", "", DOORS)) + encode(Accepted()), "out of turn"),
+        (encode(Proof(b"")), "an unexpected Proof"),
+        (encode(Hello(VERSION, b"", "edge", "", DOORS)) + encode(Accepted()), "an unexpected"),
     ],
     ids=lambda value: value[:20] if isinstance(value, str) else "",
 )

@@ -170,7 +170,7 @@ def test_a_node_that_answers_for_another_is_told_apart() -> None:
     converse(dialer, acceptor)
     assert dialer.verdict is not None
     assert dialer.verdict.code == Refusal.WRONG_NODE
-    assert dialer.verdict.reason == "node 2 was called and node 3 answered: check the addresses"
+    assert dialer.verdict.reason == "node 2 was expected at this address, but node 3 answered: check the addresses"
 
 
 def test_another_version_is_refused_by_name() -> None:
@@ -234,8 +234,11 @@ THREE = founded(INCARNATIONS, {})
 @pytest.mark.parametrize(
     ("membership", "reason"),
     [
-        (THREE.remove(1), "node 1 was removed from this cluster; to have it again, give it an empty directory and run"),
-        (THREE.replace(1), "node 1 was replaced, and is to come back with an empty data directory: give it one"),
+        (
+            THREE.remove(1),
+            "node 1 was removed from this cluster; to add it again, start it with an empty directory and run",
+        ),
+        (THREE.replace(1), "node 1 was replaced, and must rejoin: start it with an empty data directory"),
         (
             THREE.replace(1).enter(1, "44" * 16, NodeFacts()),
             "node 1 was replaced by 1.1, which has another data directory: start it with that one",

@@ -58,7 +58,7 @@ async def test_a_member_that_is_cut_off_is_not_said_to_be_kept_out(tmp_path: Pat
         cluster[2].door = lambda theirs, request_to_join: Known(to_bytes(membership))
         await cluster[2].start()
         assert (await found).listed == membership.listed
-        assert not cluster.said("not let into")
+        assert not cluster.said("not admitted to")
 
 
 async def test_only_a_member_with_a_new_address_is_said_to_be_let_in(tmp_path: Path) -> None:
@@ -69,6 +69,8 @@ async def test_only_a_member_with_a_new_address_is_said_to_be_let_in(tmp_path: P
         answers: list[Known | Waits] = []
         for port, said in ((1, []), (2, ["10.0.0.1:2"]), (2, ["10.0.0.1:2"])):
             place.on_join_request(cast(Engine, members), *knock_from(cluster[1], port), answers.append)
-            lines: list[Any] = [line for line in cluster.logged.entries if line["event"] == "let a node in"]
+            lines: list[Any] = [
+                line for line in cluster.logged.entries if line["event"] == "admitted a node to the cluster"
+            ]
             assert [line["address"] for line in lines] == said
         assert [type(answer) for answer in answers] == [Known] * 3

@@ -85,7 +85,7 @@ async def test_a_peer_that_does_not_read_is_dropped_with_its_outbox(
         else:
             raise AssertionError("100 MiB went to a peer that does not read")
         await cluster.until(lambda: ("down", 2) in cluster[1].heard)
-        assert cluster.said("node 2 does not read")
+        assert cluster.said("node 2 is not reading")
         await cluster.until(lambda: cluster[1].up == [2] and cluster[2].up == [1])
 
 

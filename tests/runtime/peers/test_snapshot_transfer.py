@@ -219,7 +219,7 @@ async def test_chunks_damaged_on_their_way_are_never_committed(tmp_path: Path, m
 
         monkeypatch.setattr(PeerConnection, "send", damage)
         monkeypatch.setattr(bulk_module, "_RETRY_PAUSE_S", 0.0)
-        assert "a chunk was damaged on its way" in str(await fetch(second))
+        assert "a chunk was damaged in transit" in str(await fetch(second))
         assert second.store.indexes(5) == []
 
 
@@ -242,7 +242,7 @@ async def test_a_peer_that_sends_nothing_is_given_up(tmp_path: Path, monkeypatch
             PeerConnection, "send", lambda self, frame: None if isinstance(frame, BulkChunk) else send(self, frame)
         )
         monkeypatch.setattr(bulk_module._Talk.next, "__defaults__", (0.05,))
-        assert "nothing came for 0.05 s" in str(await fetch(second))
+        assert "no data arrived for 0.05 s" in str(await fetch(second))
 
 
 async def test_a_full_disk_fails_the_fetch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -310,6 +310,6 @@ async def test_a_stranger_gets_no_snapshot(tmp_path: Path) -> None:
         await cluster[2].start()
         talk = bulk_module._Talk()
         connection = await cluster[2].links.connect(1, Role.BULK, talk)
-        with pytest.raises(OSError, match="refused: it has another cluster secret"):
+        with pytest.raises(OSError, match="refused: the peer has a different cluster secret"):
             await talk.wait_ready()
         await connection.lost

@@ -23,22 +23,26 @@ async def test_another_secret_is_refused_and_both_say_so(tmp_path: Path) -> None
     async with Cluster(tmp_path, 2) as cluster:
         cluster[2].secret = b"another"
         await cluster.start()
-        await cluster.until(lambda: cluster.said("refused by a node it has another cluster secret"))
-        await cluster.until(lambda: cluster.said("refused a node it has another cluster secret"))
+        await cluster.until(lambda: cluster.said("refused by a node the peer has a different cluster secret"))
+        await cluster.until(lambda: cluster.said("refused a node the peer has a different cluster secret"))
         [visitor] = cluster[2].links.visitors.report()
         assert (visitor["node"], visitor["host"]) == (1, "127.0.0.1")
-        assert visitor["reason"] == "it has another cluster secret: all nodes must have the same"
+        assert visitor["reason"] == "the peer has a different cluster secret: all nodes must use the same secret"
         assert cluster[1].links.refused_members() == [
-            "node 2: it has another cluster secret: all nodes must have the same"
+            "node 2: the peer has a different cluster secret: all nodes must use the same secret"
         ]
         assert cluster[2].links.refused_members() == [
-            "node 1: it has another cluster secret: all nodes must have the same"
+            "node 1: the peer has a different cluster secret: all nodes must use the same secret"
         ]
-        assert ("refused", "it has another cluster secret: all nodes must have the same", False) in cluster[1].heard
+        assert (
+            "refused",
+            "the peer has a different cluster secret: all nodes must use the same secret",
+            False,
+        ) in cluster[1].heard
         assert not cluster[1].is_bootstrapped
         (awaited,) = cluster[1].links.awaited()  # for /readyz
         assert awaited.startswith("the cluster is not founded: waiting for node 2 (")
-        assert "another cluster secret" in awaited
+        assert "a different cluster secret" in awaited
         (awaited,) = cluster[2].links.awaited()
         assert awaited.startswith("the cluster is not founded: waiting for node 1 (")
 
@@ -51,7 +55,7 @@ async def test_other_shards_members_and_addresses_are_refused_by_name(tmp_path: 
         await cluster.until(lambda: cluster.said("node 1 has 8 shards, node 2 has 4"))
         await cluster.until(lambda: cluster.said("node 1 has 1, 2, 3, node 3 has 1, 3"))
         cluster[1].is_told(2, cluster[3].links.address)
-        await cluster.until(lambda: cluster.said("node 2 was called and node 3 answered"))
+        await cluster.until(lambda: cluster.said("node 2 was expected at this address, but node 3 answered"))
         cluster[1].is_told(2, cluster[1].links.address)
         await cluster.until(lambda: cluster.said("node id 1 is used twice, or a node's address leads back"))
         assert not any(event[-1] is True for event in cluster[1].heard), "none of these is fatal"
@@ -167,12 +171,12 @@ async def test_links_over_mutual_tls_need_the_certificate_and_the_secret(tmp_pat
         assert cluster[1].certificates is not None
         cluster[1].certificates.dialing = authority.client()  # no certificate of its own
         await cluster[1].start()
-        await cluster.until(lambda: cluster.said("it showed no certificate, and peer.tls.ca asks for one"))
+        await cluster.until(lambda: cluster.said("it presented no certificate, but peer.tls.ca requires one"))
         assert cluster[1].up == []
         await cluster[1].stop()
         cluster[1].certificates, cluster[1].secret = certificates_of(authority), b"another"
         await cluster[1].start()
-        await cluster.until(lambda: cluster.said("refused by a node it has another cluster secret"))
+        await cluster.until(lambda: cluster.said("refused by a node the peer has a different cluster secret"))
 
 
 async def test_a_stranger_who_leaves_during_the_tls_handshake_went_away(tmp_path: Path, authority: Authority) -> None:

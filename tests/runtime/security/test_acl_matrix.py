@@ -299,7 +299,7 @@ async def test_rediss_and_https_with_certificates_that_change(tmp_path: Path) ->
         authority.issue("server")  # the same files again
         process.send_signal(signal.SIGHUP)
         seen: list[bytes] = []
-        while sum(b"the certificate was read again" in line for line in seen) < 2:
+        while sum(b"the certificate was reloaded" in line for line in seen) < 2:
             seen.append(read_line(process))
         await check_clients(url)
         assert is_ready(ports["admin"], authority.client())

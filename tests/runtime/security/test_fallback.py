@@ -129,7 +129,7 @@ async def test_a_hello_that_arrives_byte_by_byte_is_handed_over_whole(authority)
 @pytest.mark.parametrize(
     ("days", "reason"),
     [
-        (None, "it showed no certificate, and tls.ca asks for one"),
+        (None, "it presented no certificate, but tls.ca requires one"),
         (-1, "its certificate is refused: certificate has expired"),
     ],
 )

@@ -49,7 +49,7 @@ def reasons(logs: list[dict[str, object]]) -> list[object]:
 @pytest.mark.parametrize(
     ("shown", "reason"),
     [
-        ("none", "it showed no certificate, and tls.ca asks for one"),
+        ("none", "it presented no certificate, but tls.ca requires one"),
         ("other", "its certificate is refused: unable to get local issuer certificate"),
         ("expired", "its certificate is refused: certificate has expired"),
     ],
@@ -147,7 +147,7 @@ async def test_a_new_certificate_holds_for_new_connections_and_the_old_ones_stay
         key.write_text("not a key")
         with capture_logs() as logs:
             assert not certificates.poll()
-        assert logs[0]["event"] == "the changed certificate is not taken: the old one goes on"
+        assert logs[0]["event"] == "certificate reload failed: the previous certificate remains in use"
         assert await is_let_in(front, authority.client(old_client))
         put(newer, newer, "second")
         assert certificates.poll()

@@ -28,7 +28,7 @@ async def reload(node: Node, config: str) -> None:
     said = len(node.log_text())
     Path(node.arguments[node.arguments.index("--config") + 1]).write_text(config)  # noqa: ASYNC240
     node.process.send_signal(signal.SIGHUP)
-    await node.wait_says("the configuration was read again", said)
+    await node.wait_says("the configuration was reloaded", said)
 
 
 def is_alive(process: int) -> bool:

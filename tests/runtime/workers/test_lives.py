@@ -39,7 +39,7 @@ async def test_a_dead_worker_is_started_again_until_too_many_have_died(tmp_path:
                 os.kill(first[2], number)
             os.kill(first[1], signal.SIGKILL)
             await until(lambda: node.workers()[1] != first[1], "it is started again")
-            assert "it got SIGKILL" in node.log_text()
+            assert "it received SIGKILL" in node.log_text()
             assert sum(map(answers, served)) == 2
             assert await node.is_ready()
             await node.wait_says('"a worker is ready"', node.log_text().rindex("a worker starts"))
@@ -51,7 +51,7 @@ async def test_a_dead_worker_is_started_again_until_too_many_have_died(tmp_path:
             await until(lambda: node.log_text().count("a worker starts") == deaths + 1, "it starts")  # noqa: B023
             os.kill(node.workers()[1], signal.SIGKILL)
         assert await node.wait_exit() == 1
-        assert "5 workers have ended within a minute; the last was worker 1: it got SIGKILL" in node.log_text()
+        assert "5 workers exited within a minute; the last was worker 1: it received SIGKILL" in node.log_text()
         assert "Traceback" not in node.log_text()
         assert not is_alive(first[2])
 
@@ -66,7 +66,7 @@ async def test_a_stalled_worker_gets_no_clients_and_workers_die_with_their_node(
             try:
 
                 async def is_unready() -> bool:
-                    return (await node.status())["reasons"] == ["no worker takes clients"]
+                    return (await node.status())["reasons"] == ["no worker is accepting clients"]
 
                 await until(is_unready, "the node knows it")
                 waiting = [clients.redis() for _ in range(40)]
@@ -108,7 +108,7 @@ async def test_workers_do_tls_and_take_new_certificates_and_users(tmp_path: Path
                 assert client.error("PUBLISH", "a", "b").startswith("NOAUTH")
                 assert client("AUTH", "ann", "p" * 20) == "OK"
         lines = [json.loads(line) for line in node.log_text().splitlines()]
-        assert {line.get("worker") for line in lines if "certificate was read" in line["event"]} == {None, 1, 2}
+        assert {line.get("worker") for line in lines if "certificate was reloaded" in line["event"]} == {None, 1, 2}
         assert await node.stop() == 0
         assert not any(map(is_alive, node.workers().values()))
 
@@ -163,7 +163,7 @@ async def test_a_node_that_stops_drains_the_clients_of_its_workers(tmp_path: Pat
         assert told.next()[0] == "MOVING"
         assert await stopping == 0
         assert not any(map(is_alive, node.workers().values()))
-        assert "a worker has ended" not in node.log_text()
+        assert "a worker exited" not in node.log_text()
 
         publisher("PUBLISH", "orders", "after")
         durable = elsewhere.redis()

@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.full, pytest.mark.asyncio(loop_scope="module")]
 async def node(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Node]:
     async with running(tmp_path_factory.mktemp("workers"), 1, config=app(1), workers=2) as cluster:
         yield cluster.node(1)
-        assert "a worker has ended" not in cluster.node(1).log_text()
+        assert "a worker exited" not in cluster.node(1).log_text()
 
 
 @pytest_asyncio.fixture(loop_scope="module")
@@ -118,7 +118,7 @@ async def test_the_limit_of_redis_clients_is_the_servers(tmp_path: Path, limit: 
 
         await until(has_room, "a place is free again")
         assert text in clients.redis().error()
-        assert "a worker has ended" not in clients.node.log_text()
+        assert "a worker exited" not in clients.node.log_text()
 
 
 def is_let_in(page: WebClient) -> bool:

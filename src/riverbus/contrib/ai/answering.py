@@ -138,7 +138,7 @@ class Answering:
                     if writer.end == "failed" and wanted_s < wait_s:
                         await self._fail(retry_within=wanted_s)
                     return error
-                logger.warning("an attempt of %s has failed, and is repeated", self._stream.key, exc_info=True)
+                logger.warning("an attempt of %s failed and will be retried", self._stream.key, exc_info=True)
             if writer.attempt:  # a job that never had the answer must not take it from another
                 again = "restart"
             await asyncio.sleep(_PAUSE_S)
@@ -268,7 +268,7 @@ class Answering:
             except Exception as error:
                 if isinstance(error, LogGone) or not tries_left:
                     raise
-                logger.warning("saving %s has failed, and is repeated", self._stream.key, exc_info=True)
+                logger.warning("saving %s failed and will be retried", self._stream.key, exc_info=True)
             await asyncio.sleep(_PAUSE_S)
 
     async def _record_late_result(self) -> None:

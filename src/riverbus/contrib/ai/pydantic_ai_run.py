@@ -109,7 +109,9 @@ def _parsed(message: Json) -> Any:
         try:
             parsed.parts += _validated(message | {"parts": [part]}).parts
         except ValueError:
-            logger.warning("Pydantic AI can't read a part of the type %.100r, so the model lacks it", part["type"])
+            logger.warning(
+                "Pydantic AI can't read a part of the type %.100r, so the part is not sent to the model", part["type"]
+            )
     return parsed
 
 

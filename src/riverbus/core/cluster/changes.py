@@ -82,7 +82,7 @@ class Change:
         elif result == 1:
             self._changed(self._wanted)
         else:
-            self._retry(NotAccepted("others change the members at the same time: nothing was changed, try again"))
+            self._retry(NotAccepted("another membership change is in progress: nothing was changed, try again"))
 
     def _retry(self, error: BusError) -> None:
         """Begins again soon, or fails if the error is final or the time is over.
@@ -100,7 +100,7 @@ class Change:
     def _give_up(self) -> None:
         """Fails the change at its deadline. An operator waits less than a client's command may."""
         if self._is_submitted:
-            self._unknown = OutcomeUnknown("not confirmed in time: the change may or may not be made")
+            self._unknown = OutcomeUnknown("not confirmed in time: the change may or may not have been applied")
         self._changed(self._unknown or NotAccepted("no leader has answered in time: nothing was changed, try again"))
 
     def _changed(self, outcome: Membership | Refusal | BusError) -> None:

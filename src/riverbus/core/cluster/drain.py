@@ -108,7 +108,9 @@ class Drain:
             self._change(lambda membership: membership.leave(self._members.node))
         else:
             missing = ", ".join(f"node {name_of(peer)}" for peer in others if peer not in staying)
-            self._obstacle = f"this node stops later, as there is no majority without it: it waits for {missing}"
+            self._obstacle = (
+                f"shutdown is delayed, because there is no majority without this node: waiting for {missing}"
+            )
 
     def _is_useless_to_wait(self) -> bool:
         """True if all other nodes are stopping or out of reach, or there are at most two voters."""
@@ -121,7 +123,7 @@ class Drain:
     def _on_changed(self, outcome: Membership | Refusal | BusError) -> None:
         self._is_changing = False
         if not isinstance(outcome, Membership):
-            self._obstacle = f"this node stops later: {outcome}"
+            self._obstacle = f"shutdown is delayed: {outcome}"
         elif self._members.node in outcome.away:
             self.has_begun = True
 

@@ -78,7 +78,7 @@ class GroupReconciler:
     def unready(self) -> list[str]:
         if self.is_removed:
             return ["this node was removed from the cluster"]
-        return [] if self.is_caught_up else ["this node has joined, and gets the state of its shards"]
+        return [] if self.is_caught_up else ["this node has joined, and is receiving the state of its shards"]
 
     def on_tick(self, now: float, flushed_batch: int, completed_batch: int) -> None:
         """Takes one step a second in each group that this node leads and that differs from the membership.

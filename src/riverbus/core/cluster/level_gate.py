@@ -84,11 +84,11 @@ class LevelGate:
         problem = f"the data is at level {membership.level}, and this release serves from level {SERVED_MIN} on"
         if obstacles := self._obstacles():
             return [
-                f"{problem}. The cluster raises it when all voters are there: {'; '.join(obstacles)}. "
-                "If a node is lost, run `riverbus upgrade finalize --without NODE`"
+                f"{problem}. The cluster upgrades the data when all voters are connected: {'; '.join(obstacles)}. If "
+                "a node is lost, run `riverbus upgrade finalize --without NODE`"
             ]
         failure = f" (the last try failed: {self._failure})" if self._failure else ""
-        return [f"{problem}. The cluster is raising it{failure}"]
+        return [f"{problem}. The cluster is upgrading the data{failure}"]
 
     def _is_replaying(self) -> bool:
         """True while shard 0 applies its stored entries. If damage halts that, clients should get the reason."""

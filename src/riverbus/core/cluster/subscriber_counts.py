@@ -209,8 +209,10 @@ class CountWatcher:
         if not any(watched.left_out_cost for watched in self._watched.values()):
             return {}
         return {
-            "subscriber counts": "the subscriber counts of other nodes do not fit their memory: PUBLISH may count too "
-            "few, and never answers 0 (limits.client_memory)"
+            "subscriber counts": (
+                "the subscriber counts of other nodes exceed their memory limit: PUBLISH may report too few "
+                "subscribers, and never returns 0 (limits.client_memory)"
+            )
         }
 
 

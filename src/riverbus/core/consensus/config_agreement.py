@@ -205,18 +205,18 @@ class ConfigAgreement:
         if self._is_omission and self.is_complete:
             found["channel rules"] = (
                 "most nodes of this restored cluster have no [history] or [[channel]] in their configuration: the "
-                "channel rules stay as they were"
+                "previous channel rules remain in effect"
             )
         elif self.rules is None:
             if self.is_complete:
                 found["channel rules"] = (
                     "no majority of the nodes has the same [history], [[channel]] and limits.retained in its "
-                    "configuration: the channel rules stay as they were"
+                    "configuration: the previous channel rules remain in effect"
                 )
         elif not self.rules.is_configured_as(self.own_rules):
             found["channel rules"] = (
-                "most nodes have another [history], [[channel]] or limits.retained in their configuration than this "
-                "node: theirs holds"
+                "most nodes have a different [history], [[channel]] or limits.retained in their configuration than "
+                "this node: the majority's settings apply"
             )
         return found
 

@@ -36,7 +36,7 @@ _SMALL_BYTES = 256 * KIB  # ... but at least this much. It is also all that a sn
 _ROOM_WAIT_S = 5.0  # a follower waits so long for files that are being deleted, or for a snapshot's next try
 _SLOWER_FACTOR = 4  # the measurements of equal disks differ by less
 _MSG_APPEND = 3  # eraftpb.MessageType
-_NO_SNAPSHOT_ROOM = "the log's disk is full (the next snapshot needs what is free)"
+_NO_SNAPSHOT_ROOM = "the log's disk is full (the remaining space is reserved for the next snapshot)"
 
 
 class DiskRoom(NamedTuple):
@@ -250,7 +250,7 @@ class DiskWatch:
         """Returns a warning, by subject, if identity.json can't be written."""
         if self.identity_failure is None:
             return {}
-        text = "identity.json can't be written, so a restart finds the members of before"
+        text = "identity.json can't be written, so a restart would use an outdated membership"
         return {"identity.json": f"{text}: {self.identity_failure}"}
 
     def unready(self) -> list[str]:

@@ -131,7 +131,7 @@ class Feed:
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, BadMessage, DamagedEntry) as error:
             self.close(bad_frame(error))
         if len(self._backlog) + len(self._asked) > limits.FEED_REQUESTS_MAX:
-            self.close(f"more than {limits.FEED_REQUESTS_MAX} of its requests wait")
+            self.close(f"more than {limits.FEED_REQUESTS_MAX} of its requests are pending")
         if self._backlog and not self._is_working:
             self._is_working = True
             if not self._registry.queue.advance(task := self._work()):
@@ -493,7 +493,7 @@ class Feed:
         if self.cursor is not None:
             self.cursor.send_positions()
         if self.link.backlog_bytes() + len(self.frame.data) > limits.FEED_FRAME_BYTES_MAX:
-            self.close(f"more than {limits.FEED_FRAME_BYTES_MAX} bytes wait for the gateway")
+            self.close(f"more than {limits.FEED_FRAME_BYTES_MAX} bytes are queued for the gateway")
             return False
         self.link.send(self.frame.take())
         is_behind = self.cursor is not None and self.cursor.number < self._host.ring.next and not self._is_skipping

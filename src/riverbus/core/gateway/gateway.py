@@ -227,7 +227,7 @@ class Gateway(CoreBase):
     def _record_handlers(self) -> dict[type, Callable[[Any], object]]:
         return {
             feed.Welcome: self._on_welcome,
-            feed.Dismissal: lambda it: self._leave(f"the home has ended the link: {it.reason}"),
+            feed.Dismissal: lambda it: self._leave(f"the upstream node closed the link: {it.reason}"),
             feed.View: self._on_view,
             feed.UsersChanged: lambda it: self._access.change(it, self.registry),
             feed.TokensRevoked: self._on_revoked,
@@ -265,7 +265,10 @@ class Gateway(CoreBase):
         if (welcome.cluster_id, welcome.shards) == (self._cluster_id, len(self.routes)):
             self.home = welcome.node
         else:
-            self._leave(f"this home is of cluster {welcome.cluster_id}, and the earlier ones of {self._cluster_id}")
+            self._leave(
+                f"this upstream node belongs to cluster {welcome.cluster_id}, but earlier ones belonged to "
+                f"{self._cluster_id}"
+            )
 
     def _on_view(self, update: feed.View) -> None:
         """Takes over the home's rules, levels, users, settings and apps. A link's first view attaches the gateway."""
@@ -392,7 +395,7 @@ class Gateway(CoreBase):
             write.fail(NotAccepted(f"{NO_HOME}; retry is safe"))
             return
         if link is not None and link.backlog_bytes() >= limits.NODE_INFLIGHT_BYTES_MAX:
-            write.fail(Overloaded("too many writes of this gateway wait for its home"))
+            write.fail(Overloaded("too many writes of this gateway are waiting for its upstream node"))
             return
         self._home.request(
             feed.PublishEphemeral(0, [command[:3] for command in write.commands]),
@@ -458,7 +461,7 @@ class Gateway(CoreBase):
     def unready(self) -> list[str]:
         """Returns the reasons why the gateway is not ready, if any."""
         if not self._home.is_attached:
-            return [NO_HOME if self._home.link is None else "this gateway waits for its home to catch up"]
+            return [NO_HOME if self._home.link is None else "this gateway is waiting for its upstream node to catch up"]
         leaderless = [shard for shard, route in enumerate(self.routes) if not route.term]
         return [f"no leader in contact for shards {leaderless}"] if leaderless else []
 
@@ -520,14 +523,14 @@ class FailoverPolicy:
         if reason := self._silence(limits.HOME_SILENT_WRITING_S if is_urgent else limits.HOME_SILENT_S):
             return reason
         if self._behind_ticks > _BEHIND_TICKS:
-            return "the home is catching up"
+            return "the upstream node is catching up"
         if self._leaderless_ticks > _LEADERLESS_TICKS + unsent_names // _NAMES_PER_TICK:
-            return "the home is behind, or reaches no leader"
+            return "the upstream node is lagging, or cannot reach a leader"
         if self._leaving_ticks or (is_unfit and (is_hurried or self._ticks > _STAY_TICKS)):
             self._forwarding.is_held, self._leaving_ticks = True, self._leaving_ticks + 1
             if self._leaving_ticks > _LEAVE_TICKS or not self._forwarding.is_busy:
-                return "the home stops, or is cut off from its cluster"
+                return "the upstream node is stopping, or is cut off from its cluster"
         return None
 
     def _silence(self, most_s: float) -> str | None:
-        return f"the home was silent for {most_s:g} s" if self.silent_ticks * limits.TICK_S > most_s else None
+        return f"the upstream node was silent for {most_s:g} s" if self.silent_ticks * limits.TICK_S > most_s else None

@@ -29,7 +29,7 @@ from riverbus.messages import feed
 from riverbus.messages.revocations import Row
 
 Name = tuple[str, bytes]  # with its space
-NO_HOME = "this gateway has no home in reach"
+NO_HOME = "this gateway has no reachable upstream node"
 _OF_ONE_LINK = feed.PublishEphemeral, feed.ReadTails, feed.ReadPage  # these requests go to no other home
 _decoder: Callable[[Any], msgspec.msgpack.Decoder[Any]] = cache(msgspec.msgpack.Decoder)
 
@@ -188,4 +188,4 @@ class HomeLink:
         for each in requests:
             del self._open[each.request.number]
             self._unsent.pop(each.request.number, None)
-            each.failed("this gateway's home did not answer" if self.is_attached else NO_HOME)
+            each.failed("this gateway's upstream node did not answer" if self.is_attached else NO_HOME)

@@ -210,7 +210,7 @@ class RemoteSource:
             late.append(self._unsent.popitem(last=False)[1])
         for fetch in late:
             waiting, fetch.waiting, fetch.began = fetch.waiting, [], self._backend.time()
-            self._fail(waiting, NotAccepted("this gateway's home did not answer; retry is safe"))
+            self._fail(waiting, NotAccepted("this gateway's upstream node did not answer; retry is safe"))
 
 
 def _is_awaited(waiting: list[_Reader]) -> bool:

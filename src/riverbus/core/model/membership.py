@@ -161,8 +161,8 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
         member = self._member(node)
         others = [each for each in self.members if each.peer != member.peer]
         if is_drained and all(each.is_drained for each in others):
-            cure = "end the drain of another one" if others else "add another node"
-            raise Refusal(f"node {node} is the last one that may lead: {cure} first")
+            cure = "end the drain of another node" if others else "add another node"
+            raise Refusal(f"node {node} is the last node that can be a leader: {cure} first")
         return self if member.is_drained == is_drained else self._change(member, is_drained=is_drained)
 
     def pin(self, shard: int, node: int | None) -> Membership:
@@ -214,7 +214,7 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
         for member in self.members:
             known, name = facts.get(member.peer), f"node {name_of(member.peer)}"
             if known is None and node_of(member.peer) not in without:
-                found.append(f"{name} is not in reach")
+                found.append(f"{name} is unreachable")
             elif known is not None and not known.levels.low <= level <= known.levels.high:
                 release = f"Riverbus {known.release}" if known.release else "an older release"
                 found.append(f"{name} runs {release}")
@@ -244,7 +244,7 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
         if obstacles := self.obstacles(level, facts, without, leaving):
             down = [node_of(member.peer) for member in self.members if member.peer not in facts]
             cure = f". Start it, or add `--without {','.join(map(str, down))}`" if set(down) - set(without) else ""
-            raise Refusal(f"level {level} has to wait: {'; '.join(obstacles)}{cure}")
+            raise Refusal(f"level {level} cannot be enabled yet: {'; '.join(obstacles)}{cure}")
         return self._next(listed=self._corrected(facts), level=level)
 
     def leave(self, peer: int) -> Membership:
@@ -254,7 +254,7 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
         staying = [voter for voter in self.voters if voter != peer and voter not in self.away]
         if peer in self.voters and 2 * len(staying) <= len(self.voters) > 1:
             nodes = ", ".join(name_of(each) for each in self.away)
-            raise Refusal(f"without this node there is no majority while nodes {nodes} are away: start them first")
+            raise Refusal(f"without this node there is no majority while nodes {nodes} are down: start them first")
         return self._next(away=(*self.away, peer))
 
     def come_back(self, peer: int) -> Membership:

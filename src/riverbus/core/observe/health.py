@@ -264,7 +264,7 @@ def unready_reasons(
 
     replicas = {shard.number: shard.replica for shard in shards}
     if missing := missing_majority(replicas.values(), settings.members, links):
-        reasons.append(f"no majority: nodes {_names(missing)} are out of reach")
+        reasons.append(f"no majority: nodes {_names(missing)} are unreachable")
     add("no leader in contact for shards {}", [n for n, it in replicas.items() if not it.leader])
     uncommitted = [n for n, it in replicas.items() if it.leader and not it.has_committed_in_term]
     add("nothing committed yet in the current term of shards {}", uncommitted)
@@ -274,9 +274,11 @@ def unready_reasons(
     if rules is not None:
         add("the channel rules of shards {} are not agreed yet", _led_with_other_rules(shards, rules, is_budget_fitted))
     add("receiving a snapshot of shards {}", [s.number for s in shards if s.install.is_behind])
-    reasons += [f"shard {s.number} waits for a repair: {halt}" for s in shards if (halt := s.replica.prefetcher.halt)]
+    reasons += [
+        f"shard {s.number} is waiting for a repair: {halt}" for s in shards if (halt := s.replica.prefetcher.halt)
+    ]
     returning = [s.number for s in shards if s.recovery.is_under_way]
-    add("may have forgotten what it had in memory, and asks the leaders of shards {}", returning)
+    add("may have lost entries that were only in memory, and is checking with the leaders of shards {}", returning)
     add("catching up in shards {}", [s.number for s in shards if lag_of(s) > LAG_ENTRIES_MAX])
     return reasons
 
@@ -302,7 +304,7 @@ def why_unready(engine: StatusSource) -> list[str]:
     if is_level_a_cause:
         reasons += engine.membership.level_gate.unready()
     if engine.fitness.sends_away and not reasons and not engine.disk.unready():
-        reasons.append("this node has not caught up with its cluster, and takes no listeners")
+        reasons.append("this node has not caught up with its cluster, and is not accepting listeners")
     return [
         *engine.membership.drain.unready(),
         *engine.membership.regrouping.unready(),

@@ -126,7 +126,11 @@ class ProviderKeys:
 
     def warnings(self) -> dict[str, str]:
         shown = ", ".join(self.troubles()[:_SHOWN_MAX])
-        return {FAILING_JWKS: f"this node gets no keys from the identity provider of {shown}: {_CURE}"} if shown else {}
+        return (
+            {FAILING_JWKS: f"this node cannot fetch keys from the identity provider of {shown}: {_CURE}"}
+            if shown
+            else {}
+        )
 
     # --- fetching -----------------------------------------------------------------------------------------------------
 

@@ -169,8 +169,8 @@ class ClientMemory:
         if not given_up and not self._waiting:
             return None
         return (
-            f"what clients have not finished sending or reading takes {self.used_bytes // MIB} MiB of "
-            f"{self.budget_bytes // MIB} (limits.client_memory): {len(self._waiting)} of them have to wait{given_up}"
+            f"client buffers use {self.used_bytes // MIB} MiB of {self.budget_bytes // MIB} (limits.client_memory): "
+            f"{len(self._waiting)} clients have to wait{given_up}"
         )
 
     def invariants(self) -> None:

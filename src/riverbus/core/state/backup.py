@@ -149,7 +149,7 @@ class BackupReader:
         self._next: Section | TreeHead | End
         self.bytes = 0
         if self._read(len(MAGIC)) != MAGIC:
-            raise BadBackup("this is no backup of Riverbus: give a file that `riverbus backup save` wrote")
+            raise BadBackup("this is not a Riverbus backup: specify a file that `riverbus backup save` wrote")
         payload = self._payload()
         known = _decode(payload, _Format, "the header is damaged")
         if known.format != FORMAT:
@@ -175,9 +175,9 @@ class BackupReader:
                 for _ in blocks:
                     pass
         if self._next != self._expected:
-            raise BadBackup("its parts do not belong together: the digest over all of them is wrong")
+            raise BadBackup("the backup's parts do not belong together: their combined digest is wrong")
         if self._file.read(1):
-            raise BadBackup(f"the backup has other data behind its end, at byte {self.bytes}: copy it again")
+            raise BadBackup(f"the backup has unexpected data after its end, at byte {self.bytes}: copy it again")
 
     def trees(self) -> Iterator[Iterator[bytes]]:
         """Yields the blocks of each tree of the shard whose slices were just read."""
@@ -215,7 +215,7 @@ class BackupReader:
         self.bytes += len(data)
         self._digest.update(data)
         if len(data) < size:
-            raise BadBackup(f"the backup is cut off after {self.bytes} bytes: copy it again, or use another one")
+            raise BadBackup(f"the backup is truncated after {self.bytes} bytes: copy it again, or use another one")
         return data
 
 

@@ -289,13 +289,13 @@ class Retention:
         for lack, subject, advice in (("memory", "history", cure), ("disk", "history on disk", disk_cure)):
             if reaches := [reach_ms for at, reach_ms in self._short[lack].values() if now - at < RECENT_S]:
                 found[subject] = (
-                    f"history is cut for want of {lack}: in some channels it reaches back {min(reaches) / 1000:g} s "
-                    f"and no further, whatever their rules say; {advice}"
+                    f"history is trimmed early because of insufficient {lack}: some channels retain only "
+                    f"{min(reaches) / 1000:g} s, regardless of their rules; {advice}"
                 )
         if reaches := [reach_ms for at, reach_ms in self._short_keys.values() if now - at < RECENT_S]:
             found["idempotency keys"] = (
-                f"publishes are forgotten before their window ends, after {min(reaches) / 1000:g} s: a later retry "
-                "with the same key is stored twice; finalize the upgrade, or shorten the rules' window"
+                f"idempotency keys are evicted before their window ends, after {min(reaches) / 1000:g} s: a later "
+                "retry with the same key is stored twice; finalize the upgrade, or shorten the rules' window"
             )
         if now - self._keys_refused_at < RECENT_S:
             found["idempotency keys"] = (

@@ -116,7 +116,7 @@ class WarningLog:
         for subject, (_, at) in list(self._said.items()):
             if subject not in warnings and now - at >= _AGAIN_S:
                 del self._said[subject]
-                log.info(f"no more to say about: {subject}")
+                log.info(f"warning cleared: {subject}")
 
 
 class DraftErrorLog:
@@ -167,11 +167,11 @@ class Watch:
             reason = status.why_disk_full
             log.error("the disk is full: publishes are refused", reason=reason, free_bytes=self._free_bytes())
         elif before.disk_full and not status.disk_full:
-            log.info("the disk has room again: publishes are taken")
+            log.info("the disk has free space again: publishes are accepted")
         self._log_readiness(status, before, now)
         if not self._has_forgotten and str(status.last_bad_message).endswith(_FORGOTTEN):
             self._has_forgotten = True
-            log.error("this node has forgotten what it had confirmed: is its data directory an old copy?")
+            log.error("this node has lost log entries that it acknowledged: its data directory may be an old copy")
         led = status.led_shards
         if gained := sorted(led - before.led_shards):
             log.info("this node leads more shards", shards=gained, leads=len(led))
@@ -209,9 +209,13 @@ class Watch:
         for entry in refused[:REFUSALS_SHOWN]:
             count = entry.count - before.get(entry.number, 0)
             more -= count
-            event = "a login was refused" if entry.reason == "auth" else f"a client has no right to this {entry.reason}"
+            event = (
+                "a login was refused"
+                if entry.reason == "auth"
+                else f"a client was denied access to this {entry.reason}"
+            )
             address = next((part[5:] for part in entry.client.split() if part.startswith("addr=")), "")
             object_ = entry.object.decode(errors="replace")
             log.warning(event, count=count, user=entry.user, address=address, object=object_)
         if more:
-            log.warning("more was refused: see ACL LOG", count=more)
+            log.warning("more requests were denied: see ACL LOG", count=more)

@@ -126,24 +126,26 @@ def obstacle_of(members: MembersAnswer, given: Given) -> str | None:
             if member["node"] in given["nodes"] and member["is_linked"]:
                 if member["name"] != str(member["node"]):
                     return (
-                        f"node {member['node']} is in reach with a new disk, {member['name']}: "
-                        "nothing is left to replace. "
-                        "To replace that disk too, stop the node first"
+                        f"node {member['node']} is reachable with a new disk, {member['name']}: nothing is left to "
+                        "replace. To replace that disk too, stop the node first"
                     )
-                return f"node {member['node']} is in reach, so its disk is not lost: stop the node first"
+                return f"node {member['node']} is reachable, so its disk is not lost: stop the node first"
     voters = [member for member in members["members"] if member["wants"] == "voter"]
     if given.get("change") in ("remove", "demote"):
         left = [member for member in voters if member["node"] not in given["nodes"]]
         missing = [member["name"] for member in left if not member["is_linked"]]
         if len(left) < len(voters) and missing and 2 * len(missing) >= len(left):
             nodes = ", ".join(missing)
-            return f"the rest would be no majority, as node {nodes} is out of reach: start it again or remove it first"
+            return (
+                f"the remaining voters would have no majority, because node {nodes} is unreachable: start it again or "
+                "remove it first"
+            )
     if given.get("change") == "drain" and not given.get("end"):
         able = [member["node"] for member in voters if not member["is_drained"]]
         if able and set(able) <= set(given["nodes"]):
             ends = (f"run `riverbus drain {member['node']} --end` first" for member in voters if member["is_drained"])
             cure = next(ends, "add another node first, or promote a learner")
-            return f"node {able[-1]} is the last one that may lead: {cure}"
+            return f"node {able[-1]} is the last node that can be a leader: {cure}"
     if int(given.get("shard", 0)) >= members["shards"]:
         last = members["shards"] - 1
         return f"there is no shard {given['shard']}: the cluster has {f'0 to {last}' if last else 'only 0'}"
@@ -155,9 +157,9 @@ def no_majority(members: MembersAnswer) -> str | None:
     if not members["lacks"]:
         return None
     return (
-        f"too many voters are out of this node's reach: node {', '.join(members['lacks'])}. Start them again, or if "
-        "they run, mend the network between them. Only if their disks are lost for ever, stop the other nodes and use "
-        "`riverbus salvage`"
+        f"too many voters are unreachable from this node: node {', '.join(members['lacks'])}. Start them again, or if "
+        "they are running, repair the network between them. Only if their disks are permanently lost, stop the other "
+        "nodes and use `riverbus salvage`"
     )
 
 
@@ -171,14 +173,14 @@ def upgrade_of(engine: Engine) -> Upgrade:
     if not membership.is_served:
         todo = "; ".join(engine.membership.level_gate.unready())
     elif obstacles:
-        todo = f"level {newest} has to wait: {'; '.join(obstacles)}"
+        todo = f"level {newest} cannot be enabled yet: {'; '.join(obstacles)}"
     elif newest > membership.level:
         todo = (
-            f"all nodes can work at level {newest}: `riverbus upgrade finalize` puts it in force. Until then each node "
-            "can go back to the release before"
+            f"all nodes can work at level {newest}: `riverbus upgrade finalize` enables it. Until then, each node can "
+            "roll back to the previous release"
         )
     elif shards_done < len(engine.shards):
-        todo = f"{shards_done} of {len(engine.shards)} shards have followed"
+        todo = f"{shards_done} of {len(engine.shards)} shards have applied the change"
     else:
         todo = "nothing: no upgrade is under way"
     return {

@@ -91,7 +91,8 @@ class PeriodicChecks:
         cure = "riverbus member list shows which node it waits for, and why"
         if nodes := " ".join(invited):
             cure = (
-                f"start node {', '.join(invited)} with an empty directory, or give up: riverbus member remove {nodes}"
+                f"start node {', '.join(invited)} with an empty directory, or cancel the invitation: riverbus member "
+                f"remove {nodes}"
             )
         return {CHANGE: f"a change of members has made no progress for 10 minutes: {cure}"}
 
@@ -102,7 +103,7 @@ class PeriodicChecks:
         if self._time() - self._old_at < UNFINISHED_S:
             return {}
         what = "all nodes have run the new release for 7 days, and the upgrade is not finished"
-        return {UPGRADE: f"{what}: if you will not go back, run riverbus upgrade finalize"}
+        return {UPGRADE: f"{what}: if you do not need to roll back, run riverbus upgrade finalize"}
 
 
 def differing(answers: Mapping[int, Replicas]) -> dict[str, str]:
@@ -119,7 +120,10 @@ def differing(answers: Mapping[int, Replicas]) -> dict[str, str]:
     odd = others[-1][0]
     if len(most) == len(others[0]):
         what = f"the replicas of shard {shard} on node {name_of(most[0])} and node {name_of(odd)} differ"
-        cure = "no majority says which is right; start the nodes that are down, or see docs/operate/troubleshooting.md"
+        cure = (
+            "no majority shows which replica is correct; start the nodes that are down, or see "
+            "docs/operate/troubleshooting.md"
+        )
     else:
         agreeing = ", ".join(map(name_of, most))
         what = f"the replica of shard {shard} on node {name_of(odd)} differs from those on node {agreeing}, which agree"

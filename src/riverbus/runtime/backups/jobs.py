@@ -86,10 +86,10 @@ async def _carry_out(job: Job, content: Content | None) -> Outcome:
     except TimeoutError:
         work = "storing a backup in" if job.stores else "listing"
         raise BackupFailed(
-            "timeout", f"{work} {job.settings.to} has stalled, and was ended: check that the destination answers"
+            "timeout", f"{work} {job.settings.to} stalled and was aborted: check that the destination responds"
         ) from None
     except OSError as error:
-        raise BackupFailed("process", f"the backup's process can't run: {error}") from None
+        raise BackupFailed("process", f"cannot start the backup process: {error}") from None
     try:
         outcome = msgspec.json.decode(output, type=Outcome)
     except msgspec.DecodeError:
@@ -134,4 +134,4 @@ async def _send(content: Content, feed: socket.socket, watchdog: asyncio.Timeout
 def _why_ended(code: int, errors: bytes) -> str:
     how = f"by signal {-code}" if code < 0 else f"with exit code {code}"
     last_line = errors.decode(errors="replace").strip().splitlines()[-1:]
-    return ": ".join([f"the backup's process has ended {how}", *last_line])
+    return ": ".join([f"the backup process ended {how}", *last_line])

@@ -111,7 +111,7 @@ class HeaderGate:
             open_(client)
         else:
             if len(self.waiting) >= newcomers_max(limits.PROXY_HEADERS_MAX):
-                self.waiting.give_up().drop("too many connections wait for their header")
+                self.waiting.give_up().drop("too many connections are waiting to send a PROXY protocol header")
             header = _Header(self, client, Address(*peer), open_)
             self.waiting.enter(header, host_of(str(header.balancer)))
 
@@ -159,7 +159,7 @@ class _Header(asyncio.Protocol):
 
     def _on_deadline(self) -> None:
         setting = self._gate.balancers.setting
-        self._refuse(f"no PROXY protocol header within {limits.PROXY_HEADER_S:g} s, which {setting} asks for")
+        self._refuse(f"no PROXY protocol header within {limits.PROXY_HEADER_S:g} s, although {setting} requires one")
 
     def _refuse(self, reason: str) -> None:
         if self._gate.has_tls:

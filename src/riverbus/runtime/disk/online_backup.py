@@ -56,7 +56,11 @@ class OnlineBackup:
                     raise
 
     async def _content(self, on_whole: Callable[[], None]) -> AsyncGenerator[bytes, None]:
-        writer, begun_at, outcome = BackupWriter(), self._loop.time(), "its reader has gone, or this node stops"
+        writer, begun_at, outcome = (
+            BackupWriter(),
+            self._loop.time(),
+            "the client disconnected, or this node is stopping",
+        )
         shards = self._engine.shards
         try:
             now_ms, size = time.time_ns() // 1_000_000, disk_bytes_of(*(shard.replica.machine for shard in shards))
@@ -100,8 +104,8 @@ class OnlineBackup:
                     timer.cancel()
                 if stalled.is_set():
                     raise OSError(
-                        f"the backup's reader took nothing for {BACKUP_STALL_S:g} s: check its destination, "
-                        "and try again"
+                        f"the client read no backup data for {BACKUP_STALL_S:g} s: check the backup destination, and "
+                        "try again"
                     )
                 data = await thread.run(lambda: next(parts, None))
         finally:

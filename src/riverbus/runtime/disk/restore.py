@@ -123,7 +123,7 @@ def restore(file: Readable, data: Path, node: int) -> tuple[Header, list[Member]
     is_new = not data.exists()
     make_directory(data)
     if found := sorted({path.name for path in data.iterdir()} - NOT_OURS):
-        raise FileExistsError(f"{data} is not empty (there is {found[0]}): restore into an empty directory")
+        raise FileExistsError(f"{data} is not empty (it contains {found[0]}): restore into an empty directory")
     work = data / _WORK_NAME
     work.mkdir(DIRECTORY_MODE)
     try:

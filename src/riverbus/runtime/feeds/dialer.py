@@ -93,11 +93,11 @@ class Dialer:
             link, home, is_best = await self._race()
             patient_until = patient_until or self._loop.time() + (0 if self.cluster_id else FIRST_CHOICE_S)
             if not link.is_open:  # its login was some turns of the loop ago
-                self._on_failure(home, "the home has closed the connection")
+                self._on_failure(home, "the upstream node closed the connection")
             elif is_best or self._loop.time() >= patient_until:
                 break
             else:
-                link.drop("other homes may be starting")
+                link.drop("other upstream nodes may be starting")
                 await asyncio.sleep(self._random.uniform(PAUSE_S_MIN, 4 * PAUSE_S_MIN))
         login = link.login
         assert isinstance(login, EdgeLogin)
@@ -114,7 +114,7 @@ class Dialer:
             self._on_failure(home, reason)
         else:
             home.pause_s, home.trouble = 0.0, ""
-            log.warning("the link to the home has ended", home=str(home.address), reason=reason)
+            log.warning("lost the link to the upstream node", home=str(home.address), reason=reason)
 
     async def _race(self) -> tuple[Link, _Home, bool]:
         """Logs in at the best home that answers. Also returns whether no other could be better, even in a moment."""
@@ -132,7 +132,7 @@ class Dialer:
         finally:
             for task in tries:
                 if not task.cancel() and not task.cancelled() and task.exception() is None:
-                    task.result().drop("another home was chosen")
+                    task.result().drop("another upstream node was chosen")
 
     async def _choose(self, tries: dict[asyncio.Task[Link], _Home]) -> asyncio.Task[Link]:
         """Waits for the first login, and briefly for any that could be better. Of equals, the first in order wins."""
@@ -185,11 +185,15 @@ class Dialer:
         try:
             error = await ended
         except asyncio.CancelledError:
-            link.drop("another home was chosen")
+            link.drop("another upstream node was chosen")
             raise
         if isinstance(error, Unfinished) and not link.login.theirs.nonce:
-            hint = "is that its gateway.listen, and has it TLS?" if tls is None else "does it want a certificate?"
-            raise LoginError(f"the home has closed the connection without a word: {hint}")
+            hint = (
+                "check that the address is its gateway.listen, and that it has TLS enabled"
+                if tls is None
+                else "check whether it requires a client certificate"
+            )
+            raise LoginError(f"the upstream node closed the connection without a reply: {hint}")
         if error is not None:
             raise LoginError(f"refused: {error}" if error.is_theirs else str(error))
         return link
@@ -199,7 +203,7 @@ class Dialer:
         home.pause_s = min(PAUSE_S_MAX, max(PAUSE_S_MIN, 2 * home.pause_s))
         home.not_before = now + home.pause_s * self._random.uniform(0.5, 1.0)
         if reason != home.trouble or now >= home.said_at + _SAID_S:
-            log.warning("no link to a home", home=str(home.address), reason=reason)
+            log.warning("cannot connect to an upstream node", home=str(home.address), reason=reason)
             home.trouble, home.said_at = reason, now
 
 
@@ -212,4 +216,4 @@ def _reason(error: Exception) -> str:
         return f"TLS: {reason_of(error, 'gateway.tls')}"
     if isinstance(error, TimeoutError):
         return f"no connection within {limits.HANDSHAKE_DEADLINE_S:g} s"
-    return (words_of(error) if isinstance(error, OSError) else str(error)) or "the home has closed the connection"
+    return (words_of(error) if isinstance(error, OSError) else str(error)) or "the upstream node closed the connection"

@@ -108,7 +108,7 @@ class EdgeProcess(GatewayDriver, Service):
             async with asyncio.timeout(self.config.node.leave / 1000):
                 await self.drain()
         except TimeoutError:
-            log.warning("this edge stops before all clients have left: node.leave is over")
+            log.warning("graceful shutdown timed out (node.leave): disconnecting the remaining clients")
         self.stop()
 
     async def close(self) -> None:
@@ -124,7 +124,7 @@ class EdgeProcess(GatewayDriver, Service):
             config = merged_at_edge(self.config, new)
             edge_secrets = edge_secrets_of(config)
         except ConfigError as error:
-            log.error("the changed configuration is not taken: the old settings go on", problems=error.problems)
+            log.error("configuration reload failed: the previous settings remain in effect", problems=error.problems)
             return
         taken = changed(self.config, config)
         self.configure(config)
@@ -140,7 +140,7 @@ class EdgeProcess(GatewayDriver, Service):
         if self.link is None:
             self._find_home()
         elif self._dialer.home not in homes:
-            self.link.close("it is no longer one of gateway.homes")
+            self.link.close("the node was removed from gateway.homes")
 
     def _tls_for(self, home: Address) -> ssl.SSLContext | None:
         return self._dialing.dialing if self.config.gateway.is_sealed(home) else None
@@ -173,7 +173,7 @@ class EdgeProcess(GatewayDriver, Service):
             return
         if self._said_home != self._dialer.home and not self.gateway.unready():
             self._said_home = self._dialer.home
-            log.info("this edge has a home", home=str(self._said_home))
+            log.info("connected to an upstream node", home=str(self._said_home))
         if self._takes_clients and (now := self.loop.time()) >= self._poll_at:
             self._poll_at, registry = now + _POLL_S, self.gateway.registry
             self._watch.poll(self._own_status(), now, registry.users.log, registry.counters.last_dropped)

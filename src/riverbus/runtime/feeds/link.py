@@ -166,7 +166,7 @@ class Link(FramedConnection):
     def connection_lost(self, error: Exception | None) -> None:
         self._cancel_deadline()
         if self._on_login is not None:
-            closed = f"the {self.login.other} has closed the connection"
+            closed = f"the {self.login.other_title} closed the connection"
             self._end_login(Unfinished(f"{closed}: {error}" if error else closed))
         self.is_lost_by_peer = not self.reason
         self.reason = self.reason or ("the other end has closed the link" if error is None else str(error))

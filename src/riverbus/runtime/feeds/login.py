@@ -87,7 +87,7 @@ Frame = Hello | Proof | Welcome | Accepted | Refused
 class LoginError(Exception):
     """An edge's login has failed.
 
-    The text is for the logs of both sides, so it says "edge" and "home". `is_theirs`: the other side refused.
+    The text is for the logs of both sides, so it names the side that it means. `is_theirs`: the other side refused.
     """
 
     def __init__(self, reason: str, is_theirs: bool = False) -> None:
@@ -107,6 +107,7 @@ class Login(ABC):
     """One side of a login, without I/O. It calls `send` with each line."""
 
     other = ""  # "edge" or "home"
+    other_title = ""  # what messages call the other side
 
     def __init__(self, mine: Hello, send: Callable[[bytes], None]) -> None:
         self.mine = mine
@@ -148,13 +149,15 @@ class Login(ABC):
         """Handles a frame of the login, and returns the type of the frame that must come next, if any."""
 
     def _bad_frame(self, error: object) -> LoginError:
-        return LoginError(f"the {self.other} sent {bad_frame(error)}")
+        return LoginError(f"the {self.other_title} sent {bad_frame(error)}")
 
     def _next(self) -> Frame | None:
         if TLS_RECORD.match(self.rest):
-            raise LoginError(f"only the {self.other} speaks TLS: see gateway.tls at both")
+            raise LoginError(f"only the {self.other_title} speaks TLS: see gateway.tls at both")
         if not MAGIC.startswith(self.rest[: len(MAGIC)]):
-            raise LoginError(f"the {self.other} speaks another protocol: gateway.homes must name a gateway.listen")
+            raise LoginError(
+                f"the {self.other_title} speaks another protocol: gateway.homes must name a gateway.listen"
+            )
         size = self.rest.find(b"\n", 0, LINE_BYTES_MAX) + 1
         if not size:
             if len(self.rest) >= LINE_BYTES_MAX:
@@ -165,7 +168,7 @@ class Login(ABC):
         if isinstance(frame, Refused):
             raise LoginError(frame.reason, is_theirs=True)
         if type(frame) is not self._expected:
-            raise self._bad_frame(f"a {type(frame).__name__} out of turn")
+            raise self._bad_frame(f"an unexpected {type(frame).__name__}")
         if isinstance(frame, Hello):
             self.theirs, self._hellos[self.other] = frame, line
         return frame
@@ -174,7 +177,10 @@ class Login(ABC):
         try:
             if (version := msgspec.json.decode(text, type=_Versioned).version) != VERSION:
                 edge, home = (version, VERSION) if self.other == "edge" else (VERSION, version)
-                raise LoginError(f"the edge speaks version {edge} of the feed, the home {home}: install one release")
+                raise LoginError(
+                    f"the edge uses feed protocol version {edge}, but the upstream node uses {home}: install the same "
+                    "release on both"
+                )
             frame: Frame = msgspec.json.decode(text, type=Frame)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise self._bad_frame(error) from None
@@ -190,7 +196,7 @@ class EdgeLogin(Login):
     When it is done, the home waits for `accept`. So an edge can try several homes at once, and take one.
     """
 
-    other = "home"
+    other, other_title = "home", "upstream node"
 
     def __init__(self, mine: Hello, secret: bytes, send: Callable[[bytes], None]) -> None:
         super().__init__(mine, send)
@@ -208,8 +214,8 @@ class EdgeLogin(Login):
         if isinstance(frame, Proof):
             if self._transcript().proven_secret(_HOME, frame.digest, [self._secret]) is None:
                 raise LoginError(
-                    "the home does not know the edge's secret: check gateway.homes, "
-                    "and gateway.secret_file or gateway.secret at both"
+                    "the upstream node does not know the edge's secret: check gateway.homes, and gateway.secret_file "
+                    "or gateway.secret on both"
                 )
             return Welcome
         assert isinstance(frame, Welcome)
@@ -220,7 +226,7 @@ class EdgeLogin(Login):
 class HomeLogin(Login):
     """The home's side of a login. `judge` returns why an edge that knows a secret is refused, or ""."""
 
-    other = "edge"
+    other = other_title = "edge"
     client_ports: ClientPorts  # the edge's, once it has proved a secret
 
     def __init__(
@@ -252,14 +258,14 @@ class HomeLogin(Login):
     def _on_proof(self, digest: bytes) -> None:
         if (secret := self._transcript().proven_secret(_EDGE, digest, self._secrets)) is None:
             raise LoginError(
-                "the edge's secret is not in the home's gateway.secret_file or gateway.secret: add it there, "
-                "or correct the edge's"
+                "the edge's secret is not in the upstream node's gateway.secret_file or gateway.secret: add it "
+                "there, or correct the edge's"
             )
         self.secret, theirs = secret, self.theirs
         if theirs.cluster_id not in ("", self._cluster_id):
             raise LoginError(
-                f"the edge serves another cluster, {theirs.cluster_id}, and the home belongs to {self._cluster_id}: "
-                "correct gateway.homes, or restart the edge"
+                f"the edge serves another cluster, {theirs.cluster_id}, but the upstream node belongs to "
+                f"{self._cluster_id}: correct gateway.homes, or restart the edge"
             )
         if theirs.client_ports is None or not theirs.name:
             raise self._bad_frame("its HELLO lacks its name or its ports")

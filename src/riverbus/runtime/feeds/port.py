@@ -66,7 +66,7 @@ class FeedPort:
         """
         if edge_secrets != self._secrets:
             for link in self._newcomers:
-                link.drop("the home's secrets have changed during the login")
+                link.drop("the upstream node's secrets changed during the login")
         self._secrets = edge_secrets
         for link, login in self._linked.items():
             if reason := self._danger(login.client_ports) if login.secret in edge_secrets else "its secret is revoked":
@@ -111,7 +111,7 @@ class FeedPort:
         if any(feed.proxies.by_client for feed in self._feeds()):
             await asyncio.sleep(LAST_READ_S)  # a close may reset the link before the edge has read the replies
         for link in self._linked:
-            link.close("this node stops")
+            link.close("this node is stopping")
 
     def _feeds(self) -> list[Feed]:
         engine = self._node.engine
@@ -126,7 +126,7 @@ class FeedPort:
         if self._gate is not None:
             self._gate.close()
         for link in self._newcomers:
-            link.drop("the home stops")
+            link.drop("the upstream node is stopping")
 
     # --- logins -------------------------------------------------------------------------------------------------------
 
@@ -153,7 +153,11 @@ class FeedPort:
         problems = client_exposures(
             self._node.config, client_ports.resp, client_ports.asks_for_certificates, client_ports.http
         )
-        return f"the home's users or apps would let strangers in at the edge: {problems[0]}" if problems else ""
+        return (
+            f"the upstream node's users or apps would allow unauthorized access through the edge: {problems[0]}"
+            if problems
+            else ""
+        )
 
     def _on_login(self, link: Link, error: LoginError | None) -> None:
         self._newcomers.leave(link)
@@ -165,7 +169,7 @@ class FeedPort:
             return
         # The node or its configuration may have changed since the proof.
         if self._node.engine is None or self._danger(login.client_ports):
-            link.drop("the home has changed during the login")
+            link.drop("the upstream node's state changed during the login")
         else:
             self._node.take(self._open_feed, link, login)
 
@@ -179,7 +183,7 @@ class FeedPort:
             self._said_until = now + _SAID_S
         if (key := (host_of(address), reason)) not in self._said and len(self._said) < _SAID_MAX:
             self._said.add(key)
-            log.warning("an edge is refused", address=address, edge=name, reason=reason)
+            log.warning("rejected an edge", address=address, edge=name, reason=reason)
 
     # --- links --------------------------------------------------------------------------------------------------------
 
@@ -191,12 +195,12 @@ class FeedPort:
         feed.address = link.address
         on_lost = partial(self._on_lost, link, feed.on_closed)
         link.open(partial(self._node.take_while_running, feed.on_frame), on_lost, self._node.turn.enter)
-        log.info("an edge is linked", edge=login.theirs.name, address=link.address)
+        log.info("an edge connected", edge=login.theirs.name, address=link.address)
         link.data_received(login.rest)
 
     def _on_lost(self, link: Link, on_closed: Callable[[], None], reason: str) -> None:
         login = self._linked.pop(link)
-        log.info("an edge is gone", edge=login.theirs.name, address=link.address, reason=reason)
+        log.info("an edge disconnected", edge=login.theirs.name, address=link.address, reason=reason)
         if not self._linked:
             self._is_empty.set()
         self._node.take_while_running(on_closed)

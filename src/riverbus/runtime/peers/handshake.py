@@ -147,7 +147,9 @@ class Handshake:
     def _on_proof(self, digest: bytes) -> list[Frame]:
         assert self.theirs is not None
         if (form := self._transcript().proven_secret(_SIDES[not self.dials], digest, self._secrets)) is None:
-            return self._refuse(Refused(Refusal.SECRET, "it has another cluster secret: all nodes must have the same"))
+            return self._refuse(
+                Refused(Refusal.SECRET, "the peer has a different cluster secret: all nodes must use the same secret")
+            )
         self.state = State.VERDICT
         if self.dials:
             return []
@@ -233,7 +235,8 @@ def judge(
     if theirs.to != here or (expected is not None and theirs.peer != expected):
         called, answered = (theirs.to, here) if expected is None else (name_of(expected), name_of(theirs.peer))
         return Refused(
-            Refusal.WRONG_NODE, f"node {called} was called and node {answered} answered: check the addresses"
+            Refusal.WRONG_NODE,
+            f"node {called} was expected at this address, but node {answered} answered: check the addresses",
         )
     if theirs.shards != identity.shards:
         # A new node learns the cluster's number from its join request, or is refused there.
@@ -305,7 +308,7 @@ def _judge_new(identity: Identity, membership: Membership, theirs: Hello) -> Ref
         return Refused(Refusal.NOT_READY, f"node {name_of(member.peer)} has sent no join request yet")
     if node == min(identity.incarnations):
         # The founder writes its directory's record first. If it has none, somebody restored an old copy.
-        reason = f"node {node} founded this cluster and does not know it: its data directory is an old copy"
+        reason = f"node {node} founded this cluster, but has no record of that: its data directory is an old copy"
         return Refused(Refusal.WIPED, reason)
     return None
 
@@ -329,12 +332,12 @@ def _removed(identity: Identity, theirs: Hello) -> Refused:
     node, name = theirs.node_id, name_of(theirs.peer)
     successor = None if identity.membership is None else identity.membership.member_of(node)
     if successor is None:
-        reason = "was removed from this cluster; to have it again, give it an empty directory and "
+        reason = "was removed from this cluster; to add it again, start it with an empty directory and "
         reason += f"run `riverbus member add {node}`"
     elif successor.incarnation:
         reason = f"was replaced by {name_of(successor.peer)}, which has another data directory: start it with that one"
     else:
-        reason = "was replaced, and is to come back with an empty data directory: give it one"
+        reason = "was replaced, and must rejoin: start it with an empty data directory"
     return Refused(Refusal.REMOVED, f"node {name} {reason}")
 
 

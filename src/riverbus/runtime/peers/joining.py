@@ -133,7 +133,7 @@ class Joiner:
         is_cut_off = self._is_member and worst.rank < _REFUSAL  # the links have said so, and nobody keeps it out
         if worst.text not in self._said and not is_cut_off:
             self._said.add(worst.text)
-            log.warning("this node is not let into the cluster", reason=worst.text)
+            log.warning("this node was not admitted to the cluster", reason=worst.text)
 
     async def _visit(self, address: Address, may_learn: bool) -> Membership | _Trouble:
         visit = _Visit(self._links, address, self._request)

@@ -127,7 +127,7 @@ class PeerLinks(Owner):
         most = self._outbox_bytes_max
         if link.outbox_bytes + link.unsent_bytes > most and link.backlog_bytes > most:
             link.takes_messages = False  # stop sending now; `on_down` follows once the connection has closed
-            link.connection.drop(f"node {name_of(peer)} does not read: {most} bytes wait for it")
+            link.connection.drop(f"node {name_of(peer)} is not reading from its link: {most} bytes are queued")
 
     def is_up(self, peer: int) -> bool:
         link = self._links.get(peer)
@@ -185,7 +185,7 @@ class PeerLinks(Owner):
             for peer in [peer for peer in self._dialing if peer not in others]:
                 self._dialing.pop(peer).cancel()
             for link in [link for link in self._links.values() if link.peer not in others]:
-                link.connection.close("it belongs to the cluster no more")
+                link.connection.close("the peer is no longer a member of the cluster")
         self._dial_all()
 
     def join(self, membership: Membership, shards: int) -> None:
@@ -255,7 +255,7 @@ class PeerLinks(Owner):
         if self._gate is not None:
             self._gate.close()
         for connection in list(self._connections):
-            connection.close("this node stops")
+            connection.close("this node is stopping")
 
     async def wait_closed(self) -> None:
         await asyncio.gather(*self._dialing.values(), return_exceptions=True)
@@ -272,11 +272,11 @@ class PeerLinks(Owner):
             if not each.handshake.is_over and not each.handshake.dials and not each.reason:
                 strangers.enter(each, host_of(each.address))
         if len(strangers) >= limits.HANDSHAKES_MAX:
-            strangers.give_up().drop("too many connections have not proved themselves yet")
+            strangers.give_up().drop("too many connections have not authenticated yet")
         handshake = self._handshake(Role.LINK, 0, False, partial(self._judge, None))
         connection = PeerConnection(self._loop, handshake, self, self._connections)
         if self._is_closed:
-            connection.drop("this node stops")
+            connection.drop("this node is stopping")
         return connection
 
     def _accept_sealed(self) -> asyncio.Protocol:
@@ -341,7 +341,7 @@ class PeerLinks(Owner):
         if isinstance(error, ssl.SSLError) or (
             self._certificates is not None and isinstance(error, ConnectionResetError)
         ):
-            return f"TLS with it fails: is peer.tls set on both nodes? ({reason})"
+            return f"the TLS handshake failed: is peer.tls set on both nodes? ({reason})"
         if isinstance(error, TimeoutError) and not reason:  # the timeout of `_dial`
             return f"no answer for {limits.PEER_CONNECT_S:g} s"
         return reason or type(error).__name__
@@ -358,7 +358,8 @@ class PeerLinks(Owner):
             return None if has_room else Refused(Refusal.BUSY, "too many snapshots are being sent")
         if expected is None and theirs.peer > self.identity.peer:
             return Refused(
-                Refusal.WRONG_NODE, "the node with the lower id must open the link, got a call from the higher one"
+                Refusal.WRONG_NODE,
+                "the node with the lower id must open the link, but the node with the higher id opened it",
             )
         link = self._links.get(theirs.peer)
         if link is not None and link.process != theirs.process and link.connection.is_open:

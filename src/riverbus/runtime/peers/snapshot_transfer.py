@@ -208,7 +208,7 @@ class SnapshotTransfers:
         chunk = _expect(await _answer(talk), BulkChunk)
         if chunk.offset != at or xxhash.xxh3_64_intdigest(chunk.data) != chunk.checksum:
             raise BulkError(
-                f"a chunk was damaged on its way, at byte {at} of the snapshot: if this repeats, check the network"
+                f"a chunk was damaged in transit, at byte {at} of the snapshot: if this repeats, check the network"
             )
         self.bytes_in += len(chunk.data)
         return chunk.data
@@ -269,7 +269,7 @@ class SnapshotTransfers:
             await self._send(connection, source, _expect(wanted, BulkStart).offset)
             await asyncio.wait([connection.lost], timeout=_PATIENCE_S)  # the other node closes when it has everything
         except OSError as error:
-            log.info("a snapshot was not sent to its end", address=connection.address, reason=str(error))
+            log.info("a snapshot transfer was interrupted", address=connection.address, reason=str(error))
         finally:
             self._serving -= 1
             trees.clear()
@@ -331,7 +331,7 @@ class SnapshotTransfers:
                 if connection.backlog_bytes() < unsent:
                     continue
                 raise BulkError(
-                    "the other end reads nothing of the snapshot: check that node and the network"
+                    "the receiving node has stopped reading the snapshot: check that node and the network"
                 ) from None
             if not connection.is_open:
                 raise BulkError(connection.reason or "closed")
@@ -379,8 +379,8 @@ class _Talk(Owner):
             except TimeoutError:
                 if connection.bytes_in == heard:
                     raise BulkError(
-                        f"nothing came for {patience_s:g} s during a snapshot transfer: "
-                        "check the other node and the network"
+                        f"no data arrived for {patience_s:g} s during a snapshot transfer: check the other node and "
+                        "the network"
                     ) from None
         frame = self._frames.popleft()
         if not self._is_reading and not self._frames:

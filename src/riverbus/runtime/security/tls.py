@@ -31,7 +31,7 @@ from riverbus.runtime.security.client_tls import tls_config
 
 log = structlog.get_logger("riverbus.tls")
 
-WENT_AWAY = "it went away"
+WENT_AWAY = "the peer disconnected"
 REFUSED = "its certificate is refused: "
 CROWDED = "too many connections are in their handshake"
 _CLIENT_SECTIONS = ("tls", "http.tls", "admin.tls")
@@ -121,9 +121,11 @@ class Certificates:
         try:
             self.context, self.dialing = self._read()
         except ConfigError as error:
-            log.error("the changed certificate is not taken: the old one goes on", tls=self.name, error=str(error))
+            log.error(
+                "certificate reload failed: the previous certificate remains in use", tls=self.name, error=str(error)
+            )
             return False
-        log.info("the certificate was read again", tls=self.name, cert=str(self._tls.cert))
+        log.info("the certificate was reloaded", tls=self.name, cert=str(self._tls.cert))
         return True
 
     def _stamps(self) -> list[tuple[int, int, int] | None]:
@@ -300,9 +302,9 @@ def explain(kind: str, details: str, name: str) -> str:
         case "plain":
             return f"it does not speak TLS: {_CONNECT[name]}"
         case "proxied":
-            return f"it sent a PROXY protocol header, {_PROXIED.get(name, 'which this port does not take')}"
+            return f"it sent a PROXY protocol header, {_PROXIED.get(name, 'which this port does not accept')}"
         case "anonymous":
-            return f"it showed no certificate, and {name}.ca asks for one"
+            return f"it presented no certificate, but {name}.ca requires one"
         case "late":
             return f"no handshake within {limits.TLS_HANDSHAKE_S:g} s"
     return details

@@ -72,7 +72,7 @@ class Child:
             self.process.kill()
             code = await asyncio.to_thread(self.process.wait)
         return reason or (
-            f"it got {signal.Signals(-code).name}" if -code in list(signal.Signals) else f"exit code {code}"
+            f"it received {signal.Signals(-code).name}" if -code in list(signal.Signals) else f"exit code {code}"
         )
 
     # --- sockets ------------------------------------------------------------------------------------------------------

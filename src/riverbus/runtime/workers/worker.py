@@ -76,7 +76,7 @@ class Worker(GatewayDriver):
                 break
             except ConfigError as error:  # the node and the other workers go on with the certificate that they have
                 if error.problems != problems:
-                    log.error("this worker waits for a certificate that it can use", problems=error.problems)
+                    log.error("this worker is waiting for a valid certificate", problems=error.problems)
                 problems = error.problems
             await asyncio.sleep(_CERTIFICATES_AGAIN_S)
         _, link = await self.loop.connect_accepted_socket(Link, feed)

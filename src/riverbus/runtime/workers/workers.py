@@ -99,7 +99,7 @@ class Workers:
         self._dealers.append(Dealer(await listen_at_first(address, is_shared), True, self._children.values()))
 
     def unready(self) -> list[str]:
-        return [] if any(child.is_serving for child in self._children.values()) else ["no worker takes clients"]
+        return [] if any(child.is_serving for child in self._children.values()) else ["no worker is accepting clients"]
 
     # --- start and end of a worker ------------------------------------------------------------------------------------
 
@@ -113,10 +113,12 @@ class Workers:
             while deaths[0] < now - DEATHS_S:
                 deaths.popleft()
             if len(deaths) >= DEATHS_MAX:
-                text = f"{len(deaths)} workers have ended within a minute; the last was worker {number}: {reason}"
+                text = f"{len(deaths)} workers exited within a minute; the last was worker {number}: {reason}"
                 self._give_up(text)
                 return
-            log.error("a worker has ended, and its clients are gone: it is started again", worker=number, reason=reason)
+            log.error(
+                "a worker exited and its clients were disconnected: restarting the worker", worker=number, reason=reason
+            )
             await asyncio.sleep(AGAIN_S * 2 ** (len(deaths) - 1))
 
     async def _run(self, number: int) -> str:

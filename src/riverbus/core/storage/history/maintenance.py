@@ -171,5 +171,5 @@ class HistoryMaintenance:
         if failure := self.cache.failure:
             warnings["flush"] = f"history can't be written to the disk, so it stays in memory: {failure}"
         if failure := next(filter(None, (each.failure for each in workers)), None):
-            warnings["compaction"] = f"history can't be compacted, so its space does not come back: {failure}"
+            warnings["compaction"] = f"history can't be compacted, so its disk space is not reclaimed: {failure}"
         return warnings

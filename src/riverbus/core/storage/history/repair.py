@@ -156,7 +156,9 @@ class Repair:
             if damage := damage_of(shard):
                 return {"damaged history": f"history on this node's disk is damaged: {damage}. {self._advice(shard)}"}
         if self._timers.now < self._warn_until:
-            return {"repaired history": f"history was damaged, and is whole again. Check the disk: {self._last_damage}"}
+            return {
+                "repaired history": f"history was damaged, and has been repaired. Check the disk: {self._last_damage}"
+            }
         return {}
 
     def _advice(self, shard: Shard) -> str:
