@@ -53,7 +53,7 @@ async def overfill(client, policy):
 async def test_no_leader_evicts_while_a_member_is_in_doubt_even_by_a_stored_policy(tmp_path):
     cluster = make_cluster(tmp_path, 2, config=SMALL)
     sound, slipped = cluster.nodes
-    slipped.environment = {"RIVERBUS_EVICTION_DATABASE": "1"}
+    slipped.environment = {"RIVERBUS_EVICTION_POLICY": "volatile-lru", "RIVERBUS_EVICTION_DATABASES": ""}
     async with supervised(cluster), Redis(host="127.0.0.1", port=sound.resp_port) as client:
         await client.mset(dict.fromkeys(JOBS, "send mail"))
         await client.config_set("maxmemory-policy", "allkeys-lru")
@@ -62,15 +62,16 @@ async def test_no_leader_evicts_while_a_member_is_in_doubt_even_by_a_stored_poli
             with pytest.raises(OutOfMemoryError):
                 await overfill(client, "noeviction")
         assert await client.exists(*JOBS) == len(JOBS)
-        await check_verdicts(slipped, "did you mean RIVERBUS_EVICTION_DATABASES?")
+        await check_verdicts(slipped, "RIVERBUS_EVICTION_DATABASES is set but empty")
 
 
 async def test_a_reload_ends_a_doubt_and_a_json_list_evicts_only_the_cache(tmp_path):
     evicting = f'{SMALL}[eviction]\npolicy = "allkeys-lru"\n'
-    cluster = make_cluster(tmp_path, 1, config=f"{evicting}patterns = '[cache:*]'")
+    cluster = make_cluster(tmp_path, 1, config=evicting)
     [node] = cluster.nodes
+    node.environment = {"RIVERBUS_EVICTION_DATABASES": ""}
     async with supervised(cluster), Redis(host="127.0.0.1", port=node.resp_port) as client:
-        await client.set("c", "as globs, both texts match this key")
+        await client.set("c", "as a glob, the JSON text would match this key")
         with pytest.raises(OutOfMemoryError):
             await overfill(client, "noeviction")
         await reload(node, f"""{evicting}patterns = '["cache:*"]'""")
@@ -116,16 +117,15 @@ async def test_a_folder_meant_as_a_bucket_and_a_cut_passphrase_are_not_good_but_
     assert code == 0, said
 
 
-async def test_a_misspelt_passphrase_uploads_nothing(tmp_path):
+async def test_an_empty_passphrase_uploads_nothing(tmp_path):
     cluster = make_cluster(tmp_path, 1)
     [node] = cluster.nodes
     with mock_s3() as s3:
-        node.environment = S3(s3.url, client=None).variables() | {"RIVERBUS_BACKUP_PASSPHASE": "open sesame"}
+        node.environment = S3(s3.url, client=None).variables() | {"RIVERBUS_BACKUP_PASSPHRASE": ""}
         async with supervised(cluster):
             await reported(node, "failed_at")
             code, said = await command(node, "backup", "run", "--data", node.data)
             assert code == 1
             assert "no unencrypted backup is uploaded" in said
-            said += await check_verdicts(node, "did you mean RIVERBUS_BACKUP_PASSPHRASE?")
-            assert "sesame" not in said + node.log_text()
+            await check_verdicts(node, "RIVERBUS_BACKUP_PASSPHRASE is set but empty")
         assert s3.objects == s3.uploads == {}

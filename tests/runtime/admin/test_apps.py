@@ -262,7 +262,7 @@ async def test_nothing_shows_a_secret_and_a_shown_webhook_keeps_its_password(tmp
         ({"webhooks": HOOK.replace("http:", "ftp:")}, "webhooks.0.url"),
         ({"webhooks": [{"url": HOOK, "batch": 0}]}, "webhooks.0.batch"),
         ({"webhooks": "http://***@127.0.0.1:9/other"}, "in full"),
-        ({"webhooks": "[" * 50_000}, "too deeply|webhooks: .*Expecting value"),  # Python 3.14 reaches the end
+        ({"webhooks": "[" * 50_000}, "too deeply|webhooks: must be a list"),  # Python 3.14 reaches the end
         ({"origins": ["https://" + "a" * 100] * 100}, "8192 bytes"),
         ({"connections": 10**30}, "must fit in 64 bits"),
         ({"prefix": ""}, "id and a colon"),

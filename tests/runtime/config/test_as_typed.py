@@ -156,32 +156,3 @@ def test_a_size_that_lacks_its_unit_is_warned_of(name):
     section, key = name.split(".")
     config = load(flags={section: {key: 512}}, environ={})
     assert node_warnings(config, {}) == [f'{name}: is only 512 bytes; for more, write a unit, such as "512MiB"']
-
-
-def test_variables_of_others_are_not_settings():
-    environ = {
-        "RIVERBUS_PASSWORD": "secret",
-        "RIVERBUS_USER": "ann",
-        "RIVERBUS_ADMIN_LISTEN": "a:1,b:1",
-        "RIVERBUS_PORT": "tcp://10.0.0.1:6380",
-        "RIVERBUS_PORT_6380_TCP_ADDR": "10.0.0.1",
-        "RIVERBUS_HTTP_SERVICE_HOST": "10.0.0.1",
-        "RIVERBUS_VERSION": "1",
-    }
-    config = load(environ=environ)
-    assert config == load(environ={})
-    assert node_warnings(config, environ) == ["RIVERBUS_VERSION: is not a setting, and is ignored"]
-
-
-@pytest.mark.parametrize("name", ["NOD_ID", "LIMIT_RETAINED", "DATA", "RESP_PORT", "NODE"])
-def test_an_attempt_at_a_setting_is_refused(name):
-    with pytest.raises(ConfigError, match=f"RIVERBUS_{name}"):
-        load(environ={f"RIVERBUS_{name}": "1", "RIVERBUS_NODE_ID": "1"})
-
-
-@pytest.mark.parametrize("name", ["SENTINELS", "SENTINEL", "SENTINEL_HOSTS", "FILE", "ACL", "STREAMS", "PUBLISH_COUNT"])
-def test_a_new_setting_takes_only_its_own_variable(name):
-    environ = {f"RIVERBUS_{name}": "1", "RIVERBUS_SENTINEL_LISTEN": "127.0.0.1:26380"}
-    config = load(environ=environ)
-    assert str(config.sentinel.listen) == "127.0.0.1:26380"
-    assert node_warnings(config, environ) == [f"RIVERBUS_{name}: is not a setting, and is ignored"]

@@ -187,7 +187,8 @@ def test_all_problems_are_said_at_once_each_with_its_source(tmp_path: Path) -> N
     assert sorted(found) == [
         "FILE node.idd: unknown key; did you mean 'node.id'?",
         "RIVERBUS_LOG_LEVEL: must be 'debug', 'info', 'warning' or 'error', got 'loud'",
-        "RIVERBUS_NODE_SHADS: unknown key; did you mean 'node.shards'?",
+        "RIVERBUS_NODE_SHADS: unknown setting; did you mean RIVERBUS_NODE_SHARDS? "
+        "If the variable is your own, rename or unset it",
     ]
 
 

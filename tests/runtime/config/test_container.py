@@ -100,7 +100,7 @@ def test_an_edge_takes_no_password_and_warns_of_nothing():
     environ = variables(NODE_CONTAINER=1, GATEWAY_HOMES="one:7480", GATEWAY_SECRET=SECRET, PASSWORD="login", PORT=80)
     config = load(environ=environ, check=edge_problems)
     assert listeners(config)[:2] == ["[::]:6380", "[::]:80"]
-    assert (edge_secrets_of(config), edge_warnings(config, environ)) == ((SECRET.encode(),), [])
+    assert (edge_secrets_of(config), edge_warnings(config)) == ((SECRET.encode(),), [])
 
 
 @pytest.mark.parametrize(

@@ -3,84 +3,24 @@
 import pytest
 
 from riverbus.runtime.config import lint
-from riverbus.runtime.config.config import ConfigError, load, load_backup
+from riverbus.runtime.config.config import load, load_backup
 from riverbus.runtime.config.suspect_settings import Action
 from riverbus.runtime.config.warnings import node_warnings
 
 IN_USE = {"RIVERBUS_EVICTION_POLICY": "allkeys-lru", "RIVERBUS_BACKUP_TO": "s3://bucket/bus"}
-MISSPELT = {
-    ("EVICTION_DATABASES", Action.EVICTION): """
-        RIVERBUS_EVICTION_DATABASE RIVERBUS_EVICT_DB RIVERBUS__EVICTION__DATABASES RIVERBUS_EVICTON_DATABASES
-        RIVER_BUS_EVICTION_DATABASES RIVERBSU_EVICTION_DATABASES EVICTION_DATABASES RIVERBUS_DATABASES
-        riverbus_eviction_databases RIVERBUS_EVICTION.DATABASES RIVERBUS_EVICTIONDATABASES RIVERBUS_EVICTION_ONLY""",
-    ("EVICTION_PATTERNS", Action.EVICTION): "RIVERBUS_EVICTION_PATTERN RIVERBUS_EVICTIONS_PREFIX",
-    ("BACKUP_PASSPHRASE", Action.PLAIN_UPLOAD): """
-        RIVERBUS_BACKUP_PASSPHASE RIVERBUS_BACKUP_PASSWORD RIVERBUS_BACKUP_ENCRYPTION_KEY RIVERBUS_BACKUPS_PASSPHRASE
-        RIVERBUS_BACKUP__PASSPHRASE BACKUP_PASSPHRASE RIVERBUS_PASSPHRASE RIVERBUS_BACKUP_PASSWORD_FILE
-        RIVERBUS_BACKUP_SECRET RIVERBUS_BACKUP_KEY RIVERBUS_BACKUP_PASS_KEY""",
-    ("BACKUP_KEEP", Action.EXPIRY): "RIVERBUS_BACKUP_RETENTION RIVERBUS_BAKUP_KEEP RIVERBUS_BACKUP_KEEP_DAYS",
-    ("BACKUP_TO", Action.EXPIRY): "RIVERBUS_BACKUPS_TO RIVERBUS_BACKUP_BUCKET RIVERBUS_BACKUP",
-}
 
 
 def variables(**settings):
     return IN_USE | {f"RIVERBUS_BACKUP_{key.upper()}": value for key, value in settings.items()}
 
 
-@pytest.mark.parametrize(
-    ("name", "meant", "action"), [(name, *kind) for kind in MISSPELT for name in MISSPELT[kind].split()]
-)
-def test_a_misspelt_variable_suspends_what_it_was_to_guard(name, meant, action):
-    [doubt] = load(environ=IN_USE | {name: "hidden"}).doubts
-    assert action in doubt.suspends
-    assert f"RIVERBUS_{meant}" in doubt.remedy
-    assert "hidden" not in str(doubt)
-    assert load(environ=IN_USE | {name: ""}).doubts == ()
-
-
-def test_an_ignored_variable_of_any_name_brings_out_the_protections_that_are_off():
-    environ = IN_USE | {"RIVERBUS_CACHE_DATABASES": "1"}
-    names = [warning.partition(":")[0] for warning in node_warnings(load(environ=environ), environ)]
-    assert names == ["RIVERBUS_CACHE_DATABASES", "eviction.databases", "backup.passphrase"]
-    assert node_warnings(load(environ=IN_USE), IN_USE) == []
-
-
-def test_variables_of_other_programs_are_in_no_doubt():
-    own = ["VERSION", "BACKEND_URL", "BACKUP_SCRIPT", "ELECTION_KEY", "CACHE_DATABASE", "DATABASE", "PASSWORD"]
-    links = ["BACKUP_S3_SERVICE_HOST", "BACKUP_PORT", "EVICTION_PORT_80_TCP"]
-    names = [*(f"RIVERBUS_{name}" for name in own + links), "BACKUP_KEEP", "PG_BACKUP_PASSPHRASE", "PASSPHRASE"]
-    assert load(environ=IN_USE | dict.fromkeys(names, "tcp://10.0.0.1:80")).doubts == ()
-    assert load(environ={"BACKUP_PASSPHRASE": "theirs", "EVICTION_DATABASES": "1"}).doubts == ()
-
-
-@pytest.mark.parametrize(
-    "text", ["a:*, [bc]:*", '["a:*", "[bc]:*"]', '"a:*,[bc]:*"', "'a:*','[bc]:*'", """'["a:*","[bc]:*"]'"""]
-)
-def test_an_unambiguous_list_of_globs_is_read(text):
-    section = load(environ={"RIVERBUS_EVICTION_PATTERNS": text}).eviction
-    assert (section.patterns, section.doubts) == (("a:*", "[bc]:*"), ())
-
-
-@pytest.mark.parametrize("text", ["a:* b:*", "a:*;b:*", "[a:*]", "[a:*,b:*]", "['a:*']", "[]", '""', '[""]', "{a,b}:*"])
-def test_any_other_list_of_globs_is_in_doubt(text):
-    [doubt] = load(environ={"RIVERBUS_EVICTION_PATTERNS": text}).doubts
-    assert doubt.suspends == (Action.EVICTION,)
-
-
 @pytest.mark.parametrize("name", ["RIVERBUS_EVICTION_DATABASES", "RIVERBUS_EVICTION_PATTERNS"])
-@pytest.mark.parametrize("text", ["", " ", ","])
+@pytest.mark.parametrize("text", ["", " ", "[]"])
 def test_an_empty_variable_does_not_open_all_keys_to_eviction(name, text):
     [doubt] = load(environ=IN_USE | {name: text}).doubts
     assert (doubt.name, doubt.suspends) == (name, (Action.EVICTION,))
     assert load(environ=IN_USE | {name: text} | {"RIVERBUS_EVICTION_PATTERNS": "*"}).doubts == ()
     assert load(environ={name: text}).doubts == ()
-
-
-def test_databases_are_read_in_any_notation_but_brackets_alone_do_not_mean_all():
-    for text in ("[1, 2]", '"1,2"', "1 2", "1;2"):
-        assert load(environ={"RIVERBUS_EVICTION_DATABASES": text}).eviction.databases == (1, 2)
-    with pytest.raises(ConfigError):
-        load(environ={"RIVERBUS_EVICTION_DATABASES": "[]"})
 
 
 @pytest.mark.parametrize(

@@ -91,7 +91,7 @@ def test_an_edge_names_what_its_configuration_lacks(flags, problem):
 
 def test_an_edge_warns_of_the_settings_of_nodes():
     config = Config(flags={"user": [{"password": "x"}], "node": {"workers": 2, "leave": "1s"}, "gateway": EDGE})
-    assert [doubt.partition(":")[0] for doubt in edge_warnings(config, {})] == ["node.workers", "[[user]]"]
+    assert [doubt.partition(":")[0] for doubt in edge_warnings(config)] == ["node.workers", "[[user]]"]
 
 
 def test_secrets_are_lines_without_comments_and_blanks(tmp_path):

@@ -13,6 +13,7 @@ from pydantic import AfterValidator, BeforeValidator, Field, HttpUrl, SecretStr,
 
 from riverbus import limits
 from riverbus.messages.pusher import App, Webhook
+from riverbus.runtime.config.lists import parse_list
 from riverbus.runtime.config.patterns import channel_pattern, event_pattern, name_pattern, origin_pattern, some_events
 from riverbus.runtime.config.providers import TokensTable
 from riverbus.runtime.config.units import Address, parse_bytes, parse_duration, reached_text
@@ -62,10 +63,8 @@ def _askable(url: HttpUrl) -> HttpUrl:
 
 
 def _listed(value: object) -> object:
-    """A list in an environment variable is JSON, or has commas between its items."""
-    if not isinstance(value, str):
-        return value
-    return json.loads(value) if value.lstrip().startswith("[") else [part.strip() for part in value.split(",")]
+    """Parses a list from a variable. Blank text stays invalid, because an empty list of origins admits every site."""
+    return parse_list(value, str | dict) if isinstance(value, str) and value.strip() else value
 
 
 def _webhooks(value: object) -> object:

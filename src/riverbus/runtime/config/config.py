@@ -9,9 +9,10 @@ from __future__ import annotations
 import os
 import re
 import tomllib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from difflib import get_close_matches
+from functools import cache
 from pathlib import Path
 from typing import Any, get_args
 
@@ -46,21 +47,20 @@ FLAGS = {  # the keys that flags of `riverbus serve` and `riverbus edge` set
     "tls.ca": "--tls-ca",
 }
 ENVIRONMENT_PREFIX = "RIVERBUS_"
-_OF_COMMANDS = frozenset({"CONFIG", "URL", "USER", "PASSWORD", "OUTBOX_DATABASE_URL"})
-# Kubernetes sets these for each Service whose name is or begins with "riverbus".
-_SERVICE_LINK = re.compile(
-    r"(\w+_)?(SERVICE_HOST|SERVICE_PORT\w*|PORT_\d+_(TCP|UDP|SCTP)\w*|PORT=(tcp|udp|sctp)://.*)(=.*)?"
+# These are not settings. Commands, clients and the examples read them, perhaps in the environment of a node.
+_OF_CLIENTS = frozenset(
+    {"CONFIG", "URL", "USER", "PASSWORD", "OUTBOX_DATABASE_URL", "HTTP_URL", "STREAMS", "STREAMS_URL", "PUBLIC_STREAMS"}
 )
-_RESERVED = "admin app channel durable history http journal limits log node peer resp tls user"
-_RESERVED_KEYS = """
-admit advertise age bytes bytes_per_second ca cert client_certificates client_memory cluster commands_per_second
-connections_per_address count data disk_reserve drain failed_logins format gap_marker id join keep key leave level
-listen operator_token proxies relative_to retained save secret_file sessions shards shared size snapshot_age
-snapshot_log tls token user_bytes_per_second user_commands_per_second
-"""
+# Matches NAME=VALUE without the prefix, for a Kubernetes Service or a Docker link whose name begins with "riverbus".
+_INJECTED = re.compile(
+    r"""([^=]+_)?
+    ( SERVICE_HOST= | SERVICE_PORT[_=] | PORT_\d+_(TCP|UDP|SCTP)[_=] | PORT=(tcp|udp|sctp)://
+    | ENV_ | NAME=/[^/]+/(?i:riverbus)  # only Docker
+    )""",
+    re.VERBOSE,
+)
 _SETTING = re.compile(r"(?<![^\s(])([a-z]+(?:\.[a-z_]+)+)(?: \(--[a-z-]+\))?")  # in a text, perhaps with its flag
 _SECRETS_WITH_FILES = (("node", "secret"), ("gateway", "secret"), *(("backup", key) for key in get_args(Secret)))
-_LIKENESS = 0.8  # of a misspelt section and its name
 
 
 class ConfigError(Exception):
@@ -223,7 +223,7 @@ def load(
     with _as_problem():
         environ = resolved(variables)
     layers, app_variables = _layers(path, flags, environ)
-    stated = _validated(layers, path, app_variables)
+    stated = _validated(layers, path, app_variables, unknown_variables(environ))
     with _as_problem():
         if check is edge_problems:
             defaults = container.edge_defaults(stated, environ)
@@ -282,24 +282,22 @@ def load_backup(
     }
     layers["file"] = {name: table for name, table in layers["file"].items() if name in ("node", "backup")}
     _drop_overridden_secrets(layers)
-    section = _validated(layers, path, {}).backup
-    written = _written("backup", layers, variables)
+    section = _validated(layers, path, {}, unknown_variables(variables)).backup
+    written = _written_backup(layers, variables)
     return section.with_doubts(lint.backup_doubts(section, written, is_container(variables), to, keep))
 
 
 def _with_doubts(config: Config, layers: Mapping[str, Any], environ: Mapping[str, str]) -> Config:
-    of_eviction = lint.eviction_doubts(config.eviction, _written("eviction", layers, environ))
-    of_backup = lint.backup_doubts(config.backup, _written("backup", layers, environ), config.node.container)
+    of_eviction = lint.eviction_doubts(config.eviction, environ)
+    of_backup = lint.backup_doubts(config.backup, _written_backup(layers, environ), config.node.container)
     sections = {"eviction": config.eviction.with_doubts(of_eviction), "backup": config.backup.with_doubts(of_backup)}
     return config.model_copy(update=sections)
 
 
-def _written(section: str, layers: Mapping[str, Any], environ: Mapping[str, str]) -> lint.Written:
-    tables = [layers[layer].get(section) for layer in reversed(LAYERS)]
+def _written_backup(layers: Mapping[str, Any], environ: Mapping[str, str]) -> lint.Written:
+    tables = [layers[layer].get("backup") for layer in reversed(LAYERS)]
     values = {key: value for table in tables if isinstance(table, dict) for key, value in table.items()}
-    unprefixed = [name for name in environ if not name.startswith(ENVIRONMENT_PREFIX)]
-    foreign = [name for name in unprefixed if not _SERVICE_LINK.fullmatch(f"{name}={environ[name]}")]
-    return lint.Written(values, environ, {name: environ[name] for name in (*ignored_in(environ), *foreign)})
+    return lint.Written(values, environ)
 
 
 @contextmanager
@@ -310,16 +308,20 @@ def _as_problem() -> Iterator[None]:
         raise ConfigError([str(error)]) from None
 
 
-def _validated(layers: dict[str, Any], path: Path | None, app_variables: Mapping[Any, str]) -> Config:
+def _validated(
+    layers: dict[str, Any], path: Path | None, app_variables: Mapping[Any, str], found: Sequence[str] = ()
+) -> Config:
+    """Raises ConfigError with the problems of the layers, followed by those that were `found` earlier."""
     try:
         config = Config(**layers)
         if path is not None and config.node.relative_to == "config":
             _anchor_paths(layers["file"], Config, path.absolute().parent)
             config = Config(**layers)
     except ValidationError as error:
-        raise ConfigError(
-            [_problem(item, layers, path, app_variables) for item in error.errors(include_url=False)]
-        ) from None
+        problems = [_problem(item, layers, path, app_variables) for item in error.errors(include_url=False)]
+        raise ConfigError([*problems, *found]) from None
+    if found:
+        raise ConfigError([*found])
     return config
 
 
@@ -385,7 +387,7 @@ def _anchor_paths(tree: dict[str, Any], model: type[BaseModel], directory: Path)
 def from_environment(environ: Mapping[str, str]) -> dict[str, Any]:
     """`RIVERBUS_NODE_SECRET_FILE=x` -> {"node": {"secret_file": "x"}}. Sections may contain sections."""
     tree: dict[str, Any] = {}
-    for variable in reversed(settings_in(environ)):  # a value for a whole section comes last, and is refused
+    for variable in settings_in(environ):
         words = variable.removeprefix(ENVIRONMENT_PREFIX).lower()
         table = tree
         model: type[BaseModel] = Config
@@ -423,37 +425,48 @@ def _section_of(model: type[BaseModel], name: str) -> type[BaseModel] | None:
 
 
 def settings_in(environ: Mapping[str, str]) -> list[str]:
-    """The variables that are settings, or look like attempts at one.
+    """Returns the names of the variables that are settings."""
+    return [variable for variable in _candidates(environ) if _is_setting(variable)]
 
-    Clients, Kubernetes and users' own scripts use the prefix too. Their variables must not stop a node, but a misspelt
-    setting must. So names are reserved that begin like one of `_RESERVED`, or are a key without its section. These two
-    lists never grow: a new setting takes only its exact name, or an upgrade could stop a node that ran before.
+
+def unknown_variables(environ: Mapping[str, str]) -> list[str]:
+    """Returns a problem for each variable that has the prefix but is not a setting, unless the variable is empty.
+
+    Ignoring such a variable could lose data: with RIVERBUS_EVICTION_DATABASE=1, every database would be evicted.
     """
-    return [variable for variable in _candidates(environ) if _is_like_setting(variable)]
-
-
-def ignored_in(environ: Mapping[str, str]) -> list[str]:
-    """The variables with the prefix that have no known purpose."""
-    return [variable for variable in _candidates(environ) if not _is_like_setting(variable)]
+    problems = []
+    for variable in _candidates(environ):
+        if environ[variable] and not _is_setting(variable):
+            near = get_close_matches(variable[len(ENVIRONMENT_PREFIX) :].upper(), _setting_names(), n=1, cutoff=0.8)
+            hint = f"did you mean {ENVIRONMENT_PREFIX}{near[0]}? If" if near else "if"
+            problems.append(f"{variable}: unknown setting; {hint} the variable is your own, rename or unset it")
+    return problems
 
 
 def _candidates(environ: Mapping[str, str]) -> list[str]:
+    """Returns the variables that have the prefix, in any letter case, and are not meant for another program."""
     return [
         variable
         for variable, value in sorted(environ.items())
-        if (name := variable.removeprefix(ENVIRONMENT_PREFIX)) != variable
-        and name not in _OF_COMMANDS
+        if variable.upper().startswith(ENVIRONMENT_PREFIX)
+        and (name := variable[len(ENVIRONMENT_PREFIX) :]) not in _OF_CLIENTS
         and variable not in SECRET_FILES
-        and not _SERVICE_LINK.fullmatch(f"{name}={value}")
+        and not _INJECTED.match(f"{name}={value}")
         and not (name == "ADMIN_LISTEN" and "," in value)  # several nodes, for `riverbus status`
     ]
 
 
-def _is_like_setting(variable: str) -> bool:
-    name = variable.removeprefix(ENVIRONMENT_PREFIX).lower()
-    is_key = name in _RESERVED_KEYS.split()
-    sections = get_close_matches(name.partition("_")[0], _RESERVED.split(), cutoff=_LIKENESS)
-    return is_key or bool(sections) or name in _names_in(Config)
+def _is_setting(variable: str) -> bool:
+    return variable.removeprefix(ENVIRONMENT_PREFIX).upper() in _setting_names()
+
+
+@cache
+def _setting_names() -> frozenset[str]:
+    """Returns the names of all settings' variables, without the prefix. A removed setting has its own error."""
+    of_sections = [name for name in _names_in(Config) if name not in Config.model_fields]
+    of_app = [f"app_{key}" for key in AppSection.model_fields]
+    removed = ["_".join(map(str, location)) for location in upgrade.REMOVED]
+    return frozenset(name.upper() for name in (*of_sections, *of_app, *removed))
 
 
 def _names_in(model: type[BaseModel], prefix: str = "") -> Iterator[str]:

@@ -15,8 +15,6 @@ from riverbus.limits import MIB
 from riverbus.quoting import echoed
 from riverbus.runtime.config.backup_section import FILE_SCHEME, Backup
 from riverbus.runtime.config.container import is_on_volume
-from riverbus.runtime.config.lists import are_globs_ambiguous, is_quoted
-from riverbus.runtime.config.misspelt import misspelt_for_backup, misspelt_for_eviction, states_encryption
 from riverbus.runtime.config.sections import EvictionSection
 from riverbus.runtime.config.suspect_settings import Action, Doubt
 from riverbus.units import format_duration
@@ -36,6 +34,7 @@ _SCOPE_VARIABLES = ("RIVERBUS_EVICTION_DATABASES", "RIVERBUS_EVICTION_PATTERNS")
 _PLACEHOLDER = re.compile(r"\$\{.+\}|\$\(.+\)|\{\{.+\}\}|\$[A-Z_]+|<no value>|undefined")
 # The start of a folder's name: as for scp or rclone, a host's name, or something that a shell should have replaced.
 _NO_FOLDER = re.compile(r"[^/]+:|[\w.-]+\.(com|net|io)(/|$)|[$~]")
+_QUOTED = re.compile(r"""(["'])(?:(?!\1).)+\1""")  # `docker run --env-file` does not remove quotes
 _SPELT_OUT = re.compile(r"sec|min|hour|day|week|byte", re.IGNORECASE)
 
 
@@ -44,19 +43,15 @@ class Written(NamedTuple):
 
     values: Mapping[str, object]  # of one section, by key
     environ: Mapping[str, str]  # with the empty variables
-    ignored: Mapping[str, str]  # the variables that have no known purpose
 
 
-def eviction_doubts(section: EvictionSection, written: Written) -> Iterator[Doubt]:
-    """Yields the doubts about [eviction]. Most also count without a policy, since CONFIG SET can bring one."""
-    yield from misspelt_for_eviction(section, written.ignored)
-    patterns = written.values.get("patterns")
-    if isinstance(patterns, str) and are_globs_ambiguous(patterns):
-        cause = f"is {echoed(patterns)}, whose blanks, quotes, brackets or separators would be part of a glob"
-        remedy = 'write cache:*,view:* or, for globs with such characters, a JSON list such as ["my cache:*"]'
-        yield Doubt("eviction.patterns", cause, remedy, (Action.EVICTION,))
-    if section.covers_all_keys:
-        yield from _of_empty_scope(section.policy, written.environ)
+def eviction_doubts(section: EvictionSection, environ: Mapping[str, str]) -> Iterator[Doubt]:
+    """Yields a doubt for each empty variable that should confine eviction. Compose passes an unset one as empty."""
+    cause = f"is set but empty, so {section.policy} would evict any key, including jobs and sessions"
+    remedy = "name the cache or, to evict any key, remove the variable or set RIVERBUS_EVICTION_PATTERNS=*"
+    for name in _SCOPE_VARIABLES:
+        if section.covers_all_keys and name in environ:
+            yield Doubt(name, cause, remedy, (Action.EVICTION,))
 
 
 def backup_doubts(
@@ -66,7 +61,6 @@ def backup_doubts(
     if to:
         section = section.model_copy(update={"to": to})
     is_folder_meant = to.startswith(("/", ".", FILE_SCHEME)) if to else FILE_SCHEME in str(written.values.get("to"))
-    yield from misspelt_for_backup(section, written.ignored)
     if not (section.is_bucket or is_folder_meant):
         yield from _of_folder(section, is_container)
     if keep is not None:
@@ -81,17 +75,8 @@ def backup_doubts(
     elif _PLACEHOLDER.fullmatch(str(written.values.get("passphrase")).strip()):
         remedy = f"set {_PASSPHRASE} instead, {_IF_PASSPHRASE_IS_MEANT}"
         yield Doubt("backup.passphrase", _UNREPLACED, remedy, (Action.EXPIRY,))
-    elif section.is_bucket and not states_encryption(section):
+    elif section.is_bucket and not (section.passphrase or section.passphrase_file or section.plaintext):
         yield from _of_empty_passphrase(written.environ)
-
-
-def _of_empty_scope(policy: str, environ: Mapping[str, str]) -> Iterator[Doubt]:
-    """Doubts a variable that should confine eviction, and is empty: Compose makes that of a missing one."""
-    cause = f"is set but empty, so {policy} would evict from all keys, also jobs and sessions"
-    remedy = "name the cache or, if all keys are one, remove the variable or set RIVERBUS_EVICTION_PATTERNS=*"
-    for name in _SCOPE_VARIABLES:
-        if name in environ:
-            yield Doubt(name, cause, remedy, (Action.EVICTION,))
 
 
 def _of_folder(section: Backup, is_container: bool) -> Iterator[Doubt]:
@@ -141,7 +126,7 @@ def _of_empty_passphrase(environ: Mapping[str, str]) -> Iterator[Doubt]:
 
 def _of_passphrase(passphrase: str) -> Iterator[Doubt]:
     """Doubts the variable's value. Older backups stay, since they may be the only ones that the operator can open."""
-    if is_quoted(passphrase):
+    if _QUOTED.fullmatch(passphrase.strip()):
         cause = "has quotes as part of its value, as from docker run --env-file"
         remedy = "remove them"
     elif _PLACEHOLDER.fullmatch(passphrase.strip()):

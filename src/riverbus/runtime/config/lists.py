@@ -1,51 +1,39 @@
-"""Reads a list from the text of a variable. Text that can't be read stays as it is, to be refused or doubted.
+"""Reads a list from the text of a variable or a flag. The text is a JSON array, or has commas between its items.
 
-Brackets or quotes alone never give an empty list, since that often means "all".
+Other notations are errors, because splitting them at commas would produce a different list. For example, `[cache:*]`
+would become a glob that matches the one-letter key `c`.
 """
 
 from __future__ import annotations
 
 import re
+from contextlib import suppress
+from typing import Any
 
 import msgspec
 
-_WORD = re.compile(r"""[^\s,;"'\[\]]+""")
-_QUOTED = re.compile(r"""(["'])((?:(?!\1).)+)\1""")
-_LIST_SYNTAX = re.compile(r"""[\s;|"'`“”‘’]|^\[[^\]]*$|^\[.*\]$|^\(|\{[^}]*$""")  # noqa: RUF001 - an editor's quotes
+_SEPARATOR_OR_QUOTE = re.compile(r"""[\s;|"'`\u201c\u201d\u2018\u2019\u3001\uff0c\uff1b]""")  # also typographic ones
+_BRACKETS = (("[", "]"), ("{", "}"), ("(", ")"))
 
 
-def parse_words(text: str) -> tuple[str, ...]:
-    """Reads numbers or networks. No separator, quote or bracket can be part of one."""
-    return tuple(_WORD.findall(text)) or _between_commas(text)
+def parse_list(text: str, item_type: Any = str) -> list[Any]:
+    """Returns the items: strings, or from JSON values of `item_type`. Only blank text and `[]` are empty lists.
+
+    Raises ValueError, which does not quote the text, because a webhook's URL may contain a secret.
+    """
+    with suppress(msgspec.DecodeError):
+        return msgspec.json.decode(text, type=list[item_type])
+    items = [item for part in text.split(",") if (item := part.strip())]
+    if any(map(_has_other_notation, items)) or (text.strip() and not items):
+        raise ValueError(
+            'must be a list with commas, as in a,b, or a JSON array, as in ["a", "b"]. '
+            "Use JSON if an item contains a space, quote, bracket, semicolon or comma"
+        )
+    return items
 
 
-def parse_globs(text: str) -> tuple[str, ...]:
-    """Reads globs from a JSON list, or from between commas. Quotes around the text or around a glob are removed."""
-    parts = _between_commas(_unquoted(text)) or _between_commas(text)
-    return _json_strings(text) or tuple(map(_unquoted, parts))
-
-
-def are_globs_ambiguous(text: str) -> bool:
-    """Returns whether one of the globs in a text may be a list, or a piece of one, in some other notation."""
-    return not _json_strings(text) and any(_LIST_SYNTAX.search(glob) for glob in parse_globs(text))
-
-
-def is_quoted(text: str) -> bool:
-    """Returns whether a value is in quotes, which `docker run --env-file` does not remove."""
-    return _QUOTED.fullmatch(text.strip()) is not None
-
-
-def _unquoted(text: str) -> str:
-    return text.strip()[1:-1] if is_quoted(text) else text
-
-
-def _between_commas(text: str) -> tuple[str, ...]:
-    return tuple(part.strip() for part in text.split(",") if part.strip())
-
-
-def _json_strings(text: str) -> tuple[str, ...]:
-    try:
-        strings = msgspec.json.decode(_unquoted(text), type=tuple[str, ...])
-    except ValueError:
-        return ()
-    return strings if all(strings) else ()
+def _has_other_notation(item: str) -> bool:
+    """Returns whether an item may be a list, or a piece of one. Brackets inside an item are valid, as in `[ab]:*`."""
+    is_enclosed = (item[0], item[-1]) in _BRACKETS
+    is_unbalanced = any(item.count(opening) != item.count(closing) for opening, closing in _BRACKETS)
+    return is_enclosed or is_unbalanced or _SEPARATOR_OR_QUOTE.search(item) is not None

@@ -23,7 +23,7 @@ from riverbus.messages.pusher import App
 from riverbus.quoting import echoed
 from riverbus.runtime.config.apps import BUILT_IN, AppSection
 from riverbus.runtime.config.backup_section import Backup
-from riverbus.runtime.config.lists import parse_globs, parse_words
+from riverbus.runtime.config.lists import parse_list
 from riverbus.runtime.config.passwords import canonical, read_slow
 from riverbus.runtime.config.quantities import Bytes, Count, Milliseconds
 from riverbus.runtime.config.suspect_settings import Doubt
@@ -101,7 +101,7 @@ def _public_url(text: str) -> str:
 BearerToken = Annotated[SecretStr, AfterValidator(_bearer_token)]
 Listen = Annotated[Address, BeforeValidator(_address)]
 Addresses = Annotated[tuple[Listen, ...], Field(max_length=limits.NODES_MAX), _if_text(parse_addresses)]
-Networks = Annotated[tuple[Annotated[IPvAnyNetwork, AfterValidator(client_network)], ...], _if_text(parse_words)]
+Networks = Annotated[tuple[Annotated[IPvAnyNetwork, AfterValidator(client_network)], ...], _if_text(parse_list)]
 _BALANCERS = 'The networks of the TCP load balancers that must send a PROXY protocol header, as in "10.0.0.0/24,...".'
 
 
@@ -491,8 +491,8 @@ class Limits(Section):
     )
 
 
-def _numbers(text: str) -> tuple[int | str, ...]:
-    return tuple(int(part) if part.isdecimal() else part for part in parse_words(text))
+def _numbers(text: str) -> list[int | str]:
+    return [int(item) if str(item).isdecimal() else item for item in parse_list(text, int | str)]
 
 
 class EvictionSection(DoubtableSection):
@@ -506,7 +506,7 @@ class EvictionSection(DoubtableSection):
         default=(), description='Evict only keys in these databases, as in "1,2". An empty value means all databases.'
     )
     patterns: Annotated[
-        tuple[Annotated[str, Field(min_length=1, max_length=limits.SHORT_NAME_BYTES_MAX)], ...], _if_text(parse_globs)
+        tuple[Annotated[str, Field(min_length=1, max_length=limits.SHORT_NAME_BYTES_MAX)], ...], _if_text(parse_list)
     ] = Field(
         default=(),
         description='Evict only keys that match one of these glob patterns, as in "cache:*,view:*". An empty value '

@@ -1,7 +1,7 @@
 """A setting in doubt is valid, but probably a slip that would cost data.
 
 A node with one starts, and does without what the doubt suspends. Every doubt also suspends the verdict "good":
-`config check` and `doctor` fail. lint.py and misspelt.py find doubts while a configuration is loaded. Each section
+`config check` and `doctor` fail. lint.py finds doubts while a configuration is loaded. Each section
 carries its own, so they follow it through a reload and into a backup's process.
 """
 

@@ -10,6 +10,7 @@ import os
 from typing import NamedTuple, TypeAlias
 
 from riverbus.quoting import echoed
+from riverbus.runtime.config.lists import parse_list
 from riverbus.units import format_bytes as format_bytes
 from riverbus.units import format_duration as format_duration
 from riverbus.units import parse_bytes as parse_bytes
@@ -116,13 +117,13 @@ def parse_address(text: str) -> Address:
 
 
 def parse_addresses(text: str) -> tuple[Address, ...]:
-    return tuple(parse_address(part) for part in text.split(",") if part.strip())
+    return tuple(map(parse_address, parse_list(text)))
 
 
 def parse_cluster(text: str) -> dict[int, str]:
     """Parses `1=10.0.0.1:7380,2=10.0.0.2:7380` into the peer address of each node id. Raises ValueError."""
     members: dict[int, str] = {}
-    for part in filter(None, (part.strip() for part in text.split(","))):
+    for part in parse_list(text):
         node, equals, address = part.partition("=")
         if not equals or not node.strip().isdigit():
             raise ValueError(f"each node must be ID=HOST:PORT, got {echoed(part)}")

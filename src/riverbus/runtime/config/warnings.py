@@ -22,10 +22,9 @@ from riverbus.messages.credentials import trim_password, trim_secret
 from riverbus.messages.pusher import CHANNEL_NAME, App
 from riverbus.quoting import echoed, redis_word
 from riverbus.runtime.config.channel_rules import rules_of
-from riverbus.runtime.config.config import Config, ignored_in
+from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.container import is_on_volume
 from riverbus.runtime.config.machine import memory_warnings
-from riverbus.runtime.config.misspelt import states_encryption
 from riverbus.runtime.config.variables import LOGIN_PASSWORD, RESP_PASSWORD
 from riverbus.runtime.reload import changed
 
@@ -55,22 +54,18 @@ def node_warnings(config: Config, environ: Mapping[str, str] = os.environ) -> li
         *_of_destination(config),
         *_of_passphrase(config),
         *_of_container(config, environ),
-        *_ignored(config, environ),
-        *_unprotected(config, environ),
     ]
 
 
-def edge_warnings(config: Config, environ: Mapping[str, str] = os.environ) -> list[str]:
+def edge_warnings(config: Config) -> list[str]:
     """Returns a line of warning for each setting of an edge that is ignored, or probably not meant."""
     of_nodes = [name for name in changed(Config(), config) if name.startswith(_OF_NODES) and name not in _OF_EDGES]
     unused = [f"{name}: is a setting of nodes, and an edge ignores it" for name in of_nodes]
-    return [*_small_sizes(config), *unused, *_ignored(config, environ)]
+    return [*_small_sizes(config), *unused]
 
 
 def _of_patterns(config: Config) -> Iterator[str]:
     """Warns of patterns that probably match no key. They cost no data, but a full cache then refuses writes."""
-    if config.eviction.doubts:
-        return
     for pattern in config.eviction.patterns:
         if _NO_GLOB.search(pattern):
             yield f"eviction.patterns: {echoed(pattern)} is read as one glob for whole keys, such as cache:*"
@@ -109,22 +104,6 @@ def _of_container(config: Config, environ: Mapping[str, str]) -> Iterator[str]:
         yield f"node.data: {config.node.data} is on no volume, so its data ends with this container: mount one there"
     if environ.get(LOGIN_PASSWORD) and not config.user:
         yield f"{LOGIN_PASSWORD}: is only the login of commands here: for the node to ask for it, set {RESP_PASSWORD}"
-
-
-def _ignored(config: Config, environ: Mapping[str, str]) -> list[str]:
-    in_doubt = {doubt.name for doubt in config.doubts}
-    return [f"{name}: is not a setting, and is ignored" for name in ignored_in(environ) if name not in in_doubt]
-
-
-def _unprotected(config: Config, environ: Mapping[str, str]) -> Iterator[str]:
-    """Names the protections that are off while a variable is ignored: it may have been meant as one, by any name."""
-    if config.doubts or not ignored_in(environ):
-        return
-    eviction, backup = config.eviction, config.backup
-    if eviction.covers_all_keys:
-        yield f"eviction.databases: is not set, so {eviction.policy} may evict any key, also jobs and sessions"
-    if backup.to is not None and not states_encryption(backup):
-        yield "backup.passphrase: is not set, so the backups are not encrypted"
 
 
 def _of_apps(config: Config) -> Iterator[str]:
