@@ -59,7 +59,7 @@ def run(text: str) -> str:
 
 def _commands_of(block: str) -> list[str]:
     """Returns a block's lines of commands and comments, without its old outcome. Raises ScenarioError."""
-    lines = block.splitlines()
+    lines = block.split("\n")
     if _END not in lines:
         raise ScenarioError(f"a block's commands must end with a line {_END}, got none after {lines[-1]!r}")
     return lines[: lines.index(_END)]

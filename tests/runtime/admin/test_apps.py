@@ -277,7 +277,7 @@ async def test_nothing_shows_a_secret_and_a_shown_webhook_keeps_its_password(tmp
             said = [await site.post("/7", 400, **fields) for fields, _ in wrong]
             assert [why for (_, why), text in zip(wrong, said, strict=True) if not re.search(why, text)] == []
             assert "built-in" in await site.post(status=400, key=BUILT_IN.key)
-            assert "bus's own" in await site.post(status=400, id="__riverbus__")
+            assert "reserved" in await site.post(status=400, id="__riverbus__")
             [shown] = (await site.get("/7"))["settings"]["webhooks"]
             assert shown["url"] == "http://***@127.0.0.1:9/hooks?***"
             said.append(await site.post("/7", webhooks=[shown | {"batch": 2}]))

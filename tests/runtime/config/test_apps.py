@@ -35,9 +35,9 @@ def test_an_app_s_streams_have_a_prefix_a_ttl_and_a_size() -> None:
 @pytest.mark.parametrize(
     ("apps", "problem"),
     [
-        ([ONE, {**TWO, "id": "1"}], "ids and keys of their own"),
-        ([ONE, {**TWO, "key": "one"}], "ids and keys of their own"),
-        ([ONE, {**TWO, "prefix": "1:news"}], "begin alike"),
+        ([ONE, {**TWO, "id": "1"}], "different ids and keys"),
+        ([ONE, {**TWO, "key": "one"}], "different ids and keys"),
+        ([ONE, {**TWO, "prefix": "1:news"}], "overlap"),
         ([{**ONE, "id": "a/b"}], "app.0.id"),
         ([{**ONE, "id": 'a"}'}], "app.0.id"),  # it is a label of metrics
         ([{**ONE, "id": "a\n"}], "app.0.id"),
@@ -64,7 +64,7 @@ def test_apps_that_would_be_taken_for_each_other_are_refused(apps: list[dict[str
     [
         ([{**ONE, "secret": "app-secret"}], "shorter than 16"),
         ([{**ONE, "old_secret": "short"}], "shorter than 16"),
-        ([{**ONE, "prefix": ""}], "could hear all Redis channels"),
+        ([{**ONE, "prefix": ""}], "could subscribe to all Redis channels"),
         ([{**ONE, "stream_prefix": ""}], "could reach all streams"),
     ],
 )

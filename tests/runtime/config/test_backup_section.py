@@ -11,8 +11,8 @@ from riverbus.runtime.reload import merged
     [
         ("TO", "gs://bucket", "must be a folder or s3://BUCKET/PREFIX, got 'gs://bucket'"),
         ("TO", "s3:/bucket", "must be a folder or s3"),
-        ("TO", "s3://key:hidden@bucket", "must have no login"),
-        ("ENDPOINT", "https://key:hidden@localhost", "must have no login"),
+        ("TO", "s3://key:hidden@bucket", "must not contain credentials"),
+        ("ENDPOINT", "https://key:hidden@localhost", "must not contain credentials"),
         ("ENDPOINT", "localhost:9000", "must be a URL"),
         ("AT", "24:00", "must be a time of day"),
         ("EVERY", "0", "must be from 1s"),

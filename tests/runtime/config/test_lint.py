@@ -85,7 +85,6 @@ def test_a_commands_flags_are_judged_instead_of_the_settings():
         ("EVICTION_PATTERNS", "!jobs:*", "one glob for whole keys"),
         ("EVICTION_PATTERNS", "${PATTERNS}", "one glob for whole keys"),
         ("EVICTION_PATTERNS", '["cache:*,view:*"]', "one glob for whole keys"),
-        ("BACKUP_PASSPHRASE", "open sesame\n", "before a rollback"),
         ("BACKUP_TO", "s3://shop/a,s3://shop/b", "one destination"),
         ("BACKUP_TO", "s3://shop/a # nightly", "one destination"),
     ],

@@ -79,7 +79,7 @@ def test_an_edge_uses_tls_beyond_loopback_unless_told_otherwise(gateway, home, i
     [
         ({}, r"(?s)--homes.*--secret-file"),
         ({"gateway": EDGE | {"homes": "0.0.0.0:7480"}}, "own host and port, got 0.0.0.0:7480"),
-        ({"gateway": EDGE | {"listen": "127.0.0.1:1"}}, "only a node takes edges"),
+        ({"gateway": EDGE | {"listen": "127.0.0.1:1"}}, "only nodes accept edges"),
         ({"gateway": EDGE | {"tls": {"cert": "a"}}}, "cert and key must be set together"),
         ({"gateway": EDGE, "admin": {"listen": "0.0.0.0:9601"}}, "admin.token"),
     ],

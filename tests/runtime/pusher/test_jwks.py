@@ -127,7 +127,7 @@ async def test_a_file_of_keys_may_be_as_an_editor_saves_it(tmp_path) -> None:
     ("wrong", "cause"),
     [
         ({"jwks": "http://login.example/keys"}, "unless its host is loopback"),
-        ({"jwks": "https://ann:password@login.example/keys"}, "no login"),
+        ({"jwks": "https://ann:password@login.example/keys"}, "must not contain credentials"),
         ({"jwks": "keys.json"}, "absolute path"),
         ({"audience": []}, "audience"),
         ({"issuer": ""}, "issuer"),

@@ -111,7 +111,7 @@ def _problems(section: AppSection) -> Iterator[str]:
     elif not app.stream_prefix.startswith(app.prefix):
         yield f"stream_prefix: must begin with {prefix!r} for an added app, got {echoed(section.stream_prefix)}"
     elif contradictions((section,)):
-        yield f"id: must not begin like the bus's own channels, got {echoed(section.id)}"
+        yield f"id: must not begin with the prefix of reserved channels, got {echoed(section.id)}"
 
 
 def _written(section: BaseModel, is_stored: bool) -> Fields:

@@ -162,7 +162,7 @@ class AppSection(Section):
         if self.members * self.member_bytes > limits.WEB_LIST_BYTES_MAX:
             most = limits.WEB_LIST_BYTES_MAX // limits.MIB
             raise ValueError(
-                f"members times member_bytes must be at most {most} MiB, as each member gets the whole list, "
+                f"members times member_bytes must be at most {most} MiB, because each member receives the whole list, "
                 f"got {self.members} times {self.member_bytes}"
             )
         return self
@@ -233,21 +233,21 @@ def contradictions(sections: tuple[AppSection, ...]) -> list[str]:
     found = []
     for app in apps:
         if app.prefix.startswith(RESERVED_PREFIX):
-            found.append(f"app: the channels {RESERVED_PREFIX.decode()}... are the bus's own: choose another prefix")
+            found.append(f"app: the channels {RESERVED_PREFIX.decode()}... are reserved: choose another prefix")
         elif app.stream_prefix.startswith(RESERVED_PREFIX):
-            found.append(f"app: the keys {RESERVED_PREFIX.decode()}... are the bus's own: choose another stream_prefix")
+            found.append(f"app: the keys {RESERVED_PREFIX.decode()}... are reserved: choose another stream_prefix")
     for first, second in sorted(_colliding(apps)):
         other, app = apps[first], apps[second]
         if app.id == other.id or app.key == other.key:
-            found.append(f"app: {other.id!r} and {app.id!r} must have ids and keys of their own")
+            found.append(f"app: {other.id!r} and {app.id!r} must have different ids and keys")
         elif app.prefix.startswith(other.prefix) or other.prefix.startswith(app.prefix):
             found.append(
-                f"app: the prefixes of {other.id!r} and {app.id!r} begin alike: each would hear the other. "
+                f"app: the prefixes of {other.id!r} and {app.id!r} overlap, so the apps would share channels. "
                 "Change one prefix"
             )
         else:
             found.append(
-                f"app: a stream_prefix of {other.id!r} or {app.id!r} begins like a prefix of the other app: "
+                f"app: a stream_prefix of {other.id!r} or {app.id!r} overlaps a prefix of the other app: "
                 "change one of them"
             )
     return found
@@ -281,7 +281,7 @@ def exposures(sections: tuple[AppSection, ...], listen: Address) -> list[str]:
         if not app.prefix:
             found.append(
                 f"{reached}, and app {app.id!r} has no prefix: set one, "
-                "or anyone with its key could hear all Redis channels"
+                "or anyone with its key could subscribe to all Redis channels"
             )
         if not app.stream_prefix:
             found.append(

@@ -31,7 +31,7 @@ def _destination(text: str) -> str:
     text = without_file_scheme(trim_secret(text))
     is_url = "://" in text or text.lower().startswith("s3:")
     if is_url and "@" in text:
-        raise ValueError("must have no login in it: set backup.access_key and backup.secret_key")
+        raise ValueError("must not contain credentials: set backup.access_key and backup.secret_key")
     if not text or (is_url and not re.fullmatch(r"s3://[\w.-]+(/.*)?", text)):
         raise ValueError(f"must be a folder or s3://BUCKET/PREFIX, got {text!r}")
     return text
@@ -39,7 +39,7 @@ def _destination(text: str) -> str:
 
 def _endpoint(text: str) -> str:
     if "@" in text:
-        raise ValueError("must have no login in it: set backup.access_key and backup.secret_key")
+        raise ValueError("must not contain credentials: set backup.access_key and backup.secret_key")
     if not re.fullmatch(r"https?://[^\s/]\S*", trim_secret(text)):
         raise ValueError(f"must be a URL such as https://s3.example.com, got {text!r}")
     return trim_secret(text)

@@ -84,13 +84,13 @@ def contradictions(config: Config) -> list[str]:
             f"got nodes {sorted(node.cluster)}"
         )
     if node.may_found and node.cluster:
-        problems.append("node.may_found: must be false with node.cluster, whose nodes found the cluster together")
+        problems.append("node.may_found: must be false with node.cluster, whose nodes create the cluster together")
     if node.join and not node.has_secret:
         problems.append("node.join: needs node.secret_file (--secret-file) or node.secret, the secret of that cluster")
     if node.join and config.peer.advertise is None and config.peer_listen.is_everywhere and not node.cluster:
         problems.append(
-            "peer.advertise: must be set to where the others reach this node, "
-            f"as they can't connect to {config.peer_listen}"
+            "peer.advertise: must be set to the address at which other nodes reach this node, "
+            f"because they can't connect to {config.peer_listen}"
         )
     addresses: dict[Address, int] = {}
     for member, address in node.cluster.items():
@@ -100,7 +100,9 @@ def contradictions(config: Config) -> list[str]:
             )
     problems += _incomplete_tls(config)
     if config.gateway.listen is not None and not config.gateway.has_secret:
-        problems.append("gateway.listen: needs gateway.secret_file or gateway.secret, for edges, and not the cluster's")
+        problems.append(
+            "gateway.listen: needs gateway.secret_file or gateway.secret, which must differ from the cluster's secret"
+        )
     if config.peer.tls.is_on and config.peer.tls.ca is None:
         problems.append("peer.tls: needs ca, so that nodes can check each other's certificates")
     names = [user.name for user in config.user]
@@ -154,7 +156,7 @@ def client_exposures(config: Config, resp: Address, asks_for_certificates: bool,
         if not config.user:
             problems.append(f"{reached}: add a [[user]] with a password, or set resp.password, {fix}")
         problems += [
-            f"{reached}, and user {user.name!r} needs no password: give it one, {fix}"
+            f"{reached}, and user {user.name!r} needs no password: set a password for this user, {fix}"
             for user in config.user
             if user.is_nopass and user.enabled
         ]
@@ -187,7 +189,7 @@ def edge_problems(config: Config) -> list[str]:
             "gateway.secret"
         )
     if gateway.listen is not None:
-        problems.append("gateway.listen: must not be set at an edge: only a node takes edges")
+        problems.append("gateway.listen: must not be set on an edge, because only nodes accept edges")
     elif (gateway.tls.cert is None) != (gateway.tls.key is None):
         problems.append("gateway.tls: cert and key must be set together, got only one")
     return [*problems, *_admin_exposures(config)]

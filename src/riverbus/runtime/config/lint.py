@@ -25,10 +25,10 @@ _PASSPHRASE_CHARS_MIN = 8
 _ROOM_BYTES_MIN = MIB  # less is plausible as a number of megabytes
 _MONTHS_MAX = 24  # 30m is more likely half an hour
 _BUCKET_KEYS = ("endpoint", "region", "access_key", "access_key_file", "role")
-_CUT = "as when Compose or a shell has cut it at a $ or a #"
-_UNREPLACED = "is a placeholder such as ${NAME}, which nothing has replaced"
+_CUT = "perhaps because Compose or a shell truncated it at a $ or #"
+_UNREPLACED = "is an unexpanded placeholder such as ${NAME}"
 _IF_PASSPHRASE_IS_MEANT = (
-    "or use backup.passphrase_file if you mean it. Backups so far open only with the present value"
+    "or use backup.passphrase_file if the value is intended. Existing backups can be opened only with the current value"
 )
 _SCOPE_VARIABLES = ("RIVERBUS_EVICTION_DATABASES", "RIVERBUS_EVICTION_PATTERNS")
 _PLACEHOLDER = re.compile(r"\$\{.+\}|\$\(.+\)|\{\{.+\}\}|\$[A-Z_]+|<no value>|undefined")
@@ -84,7 +84,9 @@ def _of_folder(section: Backup, is_container: bool) -> Iterator[Doubt]:
     if section.to is None:
         if of_bucket:
             cause = f"is not set, so no backup is taken, but a bucket is configured ({of_bucket})"
-            yield Doubt("backup.to", cause, "write s3://BUCKET/PREFIX, or give those settings only to your commands")
+            yield Doubt(
+                "backup.to", cause, "write s3://BUCKET/PREFIX, or pass the bucket settings only to your commands"
+            )
         return
     folder = Path(section.to).absolute()
     insisting = f"or {FILE_SCHEME}{folder} if you mean this folder"
@@ -95,7 +97,9 @@ def _of_folder(section: Backup, is_container: bool) -> Iterator[Doubt]:
         cause = f"is {echoed(section.to)}, which is taken as the folder {echoed(str(folder))} on this machine"
         yield Doubt("backup.to", cause, f"write s3://BUCKET/PREFIX or a full path, {insisting}", (Action.EXPIRY,))
     elif is_container and not is_on_volume(folder):
-        cause = f"is the folder {echoed(section.to)} on no volume, so the backups end with this container"
+        cause = (
+            f"is the folder {echoed(section.to)} on no volume, so the backups are lost when this container is removed"
+        )
         yield Doubt("backup.to", cause, f"mount a volume there, or write s3://BUCKET/PREFIX, {insisting}")
 
 
@@ -104,8 +108,8 @@ def _of_keep(section: Backup, text: str) -> Iterator[Doubt]:
         yield from months
     elif section.keep < section.every and not _SPELT_OUT.search(text):
         every = format_duration(section.every)
-        cause = f"is {text.strip()}, less than backup.every ({every}), so only the newest backup would stay"
-        remedy = 'write a longer time or, if you mean it, spell out the unit, as in "12 hours"'
+        cause = f"is {text.strip()}, less than backup.every ({every}), so only the newest backup would be retained"
+        remedy = 'write a longer duration or, if this one is intended, spell out the unit, as in "12 hours"'
         yield Doubt("backup.keep", cause, remedy, (Action.EXPIRY,))
 
 
@@ -131,13 +135,13 @@ def _of_passphrase(passphrase: str) -> Iterator[Doubt]:
         remedy = "remove them"
     elif _PLACEHOLDER.fullmatch(passphrase.strip()):
         cause = _UNREPLACED
-        remedy = "give the value itself"
+        remedy = "set the variable to the passphrase itself"
     elif passphrase.startswith("/") and os.path.isfile(passphrase.strip()):  # Path would raise at a long name
         cause = "is the path of a file, and that path itself would be the passphrase"
         remedy = f"rename the variable to {_PASSPHRASE}_FILE"
     elif len(passphrase.strip()) < _PASSPHRASE_CHARS_MIN:
         cause = f"has fewer than {_PASSPHRASE_CHARS_MIN} characters, {_CUT}"
-        remedy = "put it in single quotes, choose a longer one"
+        remedy = "put the value in single quotes, choose a longer passphrase"
     else:
         return
     yield Doubt(_PASSPHRASE, cause, f"{remedy}, {_IF_PASSPHRASE_IS_MEANT}", (Action.EXPIRY,))

@@ -98,8 +98,8 @@ def memory_warnings(config: Config) -> dict[str, str]:
     named += [f"node.workers ({workers})"] if (workers := workers_of(config)) else []
     return {
         "memory settings": f"the settings do not fit the memory: this node may need {needed // MIB} MiB, and is "
-        f"killed above {memory // MIB} MiB; give it more memory, or lower {' or '.join(named)}. A limits.retained "
-        "below what is stored drops history"
+        f"killed above {memory // MIB} MiB; give the node more memory, or lower {' or '.join(named)}. "
+        "A limits.retained below the stored size deletes history"
     }
 
 

@@ -33,7 +33,7 @@ def _key_source(text: str, known: ValidationInfo) -> str:
             f"must begin with https://, unless its host is loopback or allow_http is set, got {url.scheme}://"
         )
     if url.username or url.password:
-        raise ValueError("must have no login: the keys are public, and so is this setting")
+        raise ValueError("must not contain credentials, because this setting is not kept secret")
     return str(url)
 
 

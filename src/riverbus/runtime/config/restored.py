@@ -44,7 +44,7 @@ def _stated_guards(config: Config) -> tuple[str, ...]:
 
 def completed(config: Config, data: Path) -> Config:
     """The configuration with which a node runs in this directory. Raises ConfigError."""
-    way_out = f"To do without the old cluster's settings, delete {data / LEGACY_NAME}"
+    way_out = f"To start without the old cluster's settings, delete {data / LEGACY_NAME}"
     try:
         legacy = read_legacy(data)
     except (OSError, ValueError) as error:

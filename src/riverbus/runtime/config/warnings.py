@@ -18,7 +18,7 @@ from riverbus.core.model.glob import Glob, literal
 from riverbus.core.model.rules import ChannelRule
 from riverbus.core.ports.view import ClusterView
 from riverbus.limits import KIB
-from riverbus.messages.credentials import trim_password, trim_secret
+from riverbus.messages.credentials import trim_secret
 from riverbus.messages.pusher import CHANNEL_NAME, App
 from riverbus.quoting import echoed, redis_word
 from riverbus.runtime.config.channel_rules import rules_of
@@ -44,7 +44,9 @@ def node_warnings(config: Config, environ: Mapping[str, str] = os.environ) -> li
     """Returns a line of warning for each setting of a node that is valid, but probably not meant."""
     of_apps = [*without_app(config), *_of_apps(config)]
     if not config.app and not (listen := config.http.listen).is_loopback:
-        of_apps.insert(0, f"http.listen: {listen} admits no browsers without an [[app]] or `riverbus app add`")
+        of_apps.insert(
+            0, f"http.listen: {listen} admits no browsers until you configure an [[app]] or run `riverbus app add`"
+        )
     return [
         *_small_sizes(config),
         *memory_warnings(config).values(),
@@ -52,7 +54,6 @@ def node_warnings(config: Config, environ: Mapping[str, str] = os.environ) -> li
         *_of_patterns(config),
         *_short_ages(config),
         *_of_destination(config),
-        *_of_passphrase(config),
         *_of_container(config, environ),
     ]
 
@@ -60,7 +61,7 @@ def node_warnings(config: Config, environ: Mapping[str, str] = os.environ) -> li
 def edge_warnings(config: Config) -> list[str]:
     """Returns a line of warning for each setting of an edge that is ignored, or probably not meant."""
     of_nodes = [name for name in changed(Config(), config) if name.startswith(_OF_NODES) and name not in _OF_EDGES]
-    unused = [f"{name}: is a setting of nodes, and an edge ignores it" for name in of_nodes]
+    unused = [f"{name}: applies only to nodes, so an edge ignores it" for name in of_nodes]
     return [*_small_sizes(config), *unused]
 
 
@@ -84,38 +85,28 @@ def _of_destination(config: Config) -> Iterator[str]:
     to = config.backup.to or ""
     has_list_or_comment = to.count("://") > 1 or " #" in to
     if has_list_or_comment:
-        yield f"backup.to: all of {echoed(to)} is the name of one destination; it can't have a list or a comment"
-
-
-def _of_passphrase(config: Config) -> Iterator[str]:
-    stated = config.backup.passphrase
-    passphrase = "" if stated is None else stated.get_secret_value()
-    if trim_password(passphrase) != passphrase:
-        yield (
-            "backup.passphrase: has a line end or a byte order mark, which is ignored; remove it before a rollback, "
-            "or 0.6 can't open the new backups"
-        )
+        yield f"backup.to: {echoed(to)} is read as one destination, because lists and comments are not supported"
 
 
 def _of_container(config: Config, environ: Mapping[str, str]) -> Iterator[str]:
     if not config.node.container:
         return
     if not is_on_volume(config.node.data):
-        yield f"node.data: {config.node.data} is on no volume, so its data ends with this container: mount one there"
+        yield f"node.data: {config.node.data} is on no volume, so the data is lost with this container: mount one there"
     if environ.get(LOGIN_PASSWORD) and not config.user:
-        yield f"{LOGIN_PASSWORD}: is only the login of commands here: for the node to ask for it, set {RESP_PASSWORD}"
+        yield f"{LOGIN_PASSWORD}: is used only by client commands here: to require a password, set {RESP_PASSWORD}"
 
 
 def _of_apps(config: Config) -> Iterator[str]:
     for number, app in enumerate(config.apps):
         if trim_secret(app.secret) != app.secret:
             yield (
-                f"app.{number}.secret: begins or ends with a blank or an invisible character; backends may leave that "
-                "out, but the first attempt of a webhook is signed with it"
+                f"app.{number}.secret: begins or ends with a space or an invisible character. Backends may omit that "
+                "character, but the first attempt to deliver a webhook is signed with it"
             )
         for origin in app.origins:
             if origin.lower().startswith(("ws://", "wss://")):
-                yield f"app.{number}.origins: {origin} matches no browser, whose origin is its site's: https://..."
+                yield f"app.{number}.origins: {origin} matches no browser, because browsers send the page's origin: https://..."
 
 
 def _small_sizes(config: Config) -> Iterator[str]:
@@ -159,10 +150,10 @@ def advice(pattern: str, app: App, name: bytes) -> str:
     It advises a copy of the rule, because the rule itself may hold for channels of Redis clients.
     """
     return (
-        f"the rule for {redis_word(pattern.encode())} does not hold for app {app.id}, whose channel {name.decode()} is "
-        f'{redis_word(app.prefix + name)} on the bus: if it is only for Redis clients, give it app = "". If the app '
-        f'is to keep what it says and no more, add a copy after the other rules, with app = "{app.id}" (in BUS.RULE, '
-        f"APP {app.id})"
+        f"the rule for {redis_word(pattern.encode())} does not apply to app {app.id}, whose channel {name.decode()} is "
+        f'{redis_word(app.prefix + name)} on the bus: if the rule is only for Redis clients, give it app = "". To '
+        f'limit the app to what the rule retains, add a copy after the other rules, with app = "{app.id}" (in '
+        f"BUS.RULE, APP {app.id})"
     )
 
 
