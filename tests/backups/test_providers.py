@@ -169,12 +169,6 @@ def test_the_servers_explanation_is_short_plain_and_without_secrets(s3, settings
     assert len(str(failed.value)) < limits.BACKUP_FAILURE_CHARS_MAX
 
 
-def test_nothing_is_uploaded_in_the_clear_during_a_doubt(s3, settings):
-    with pytest.raises(BackupError, match="a misspelt variable"):
-        put(replace(settings, must_encrypt="a misspelt variable"))
-    assert s3.objects == s3.uploads == {}
-
-
 def test_an_empty_passphrase_lets_only_a_cluster_without_encryption_go_on(s3, settings, monkeypatch):
     for name in ("to", "endpoint", "access_key", "secret_key", "passphrase"):
         monkeypatch.setenv(f"RIVERBUS_BACKUP_{name.upper()}", getattr(settings, name))

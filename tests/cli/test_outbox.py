@@ -11,7 +11,7 @@ import redis
 from typer.testing import CliRunner
 
 from riverbus.cli.main import app
-from riverbus.runtime.config.config import ignored_in, settings_in
+from riverbus.runtime.config.config import settings_in, unknown_variables
 from tests.kit.processes import free_listeners, node, read_line, riverbus, serving, started, stop
 
 VARIABLE = "RIVERBUS_OUTBOX_DATABASE_URL"
@@ -78,7 +78,7 @@ def test_the_url_may_be_in_a_file_or_in_variables_that_a_node_leaves_alone(datab
     assert "waiting: 0" in outbox("status", "--database-file", file)
     for environ in ({VARIABLE: database}, {f"{VARIABLE}_FILE": str(file)}):
         assert "waiting: 0" in outbox("status", env=environ)
-        assert settings_in(environ) == ignored_in(environ) == []
+        assert settings_in(environ) == unknown_variables(environ) == []
     assert VARIABLE in outbox(code=2)
 
 

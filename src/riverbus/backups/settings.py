@@ -35,8 +35,7 @@ class Settings:
     node_bytes: int = DISK_RESERVE_BYTES  # free space that nodes need on the folder's disk; 0: none uses it
     other_doubts: tuple[str, ...] = ()  # those that suspend nothing, and that a command reports
     keeps_all: str = ""  # the cause of a doubt, during which no backup is deleted
-    must_encrypt: str = ""  # the cause of a doubt, during which a bucket gets no unencrypted backup
-    must_encrypt_unless_plain: str = ""  # the same, but a cluster whose last backup was unencrypted goes on
+    must_encrypt: str = ""  # why a bucket gets no unencrypted backup, unless the last backup there was unencrypted
     session_token: str = field(default="", repr=False)
     role: bool = False
     addressing: str = "auto"

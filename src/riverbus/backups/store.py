@@ -106,8 +106,7 @@ def _check_encryption(settings: Settings, earlier: list[Backup]) -> None:
     if settings.passphrase or not settings.to.startswith(S3_SCHEME):
         return
     was_plain = bool(earlier) and not earlier[-1].is_encrypted
-    doubt = settings.must_encrypt or ("" if was_plain else settings.must_encrypt_unless_plain)
-    if doubt:
+    if (doubt := settings.must_encrypt) and not was_plain:
         raise BackupError(f"no unencrypted backup is uploaded while a misconfiguration is suspected: {doubt}")
 
 

@@ -88,7 +88,6 @@ def settings_from(section: Backup, to: str) -> Settings:
         room_bytes=0 if is_room_in_doubt else section.room,
         keeps_all=why_suspended(Action.EXPIRY, section.doubts),
         must_encrypt=why_suspended(Action.PLAIN_UPLOAD, section.doubts),
-        must_encrypt_unless_plain=why_suspended(Action.FIRST_PLAIN_UPLOAD, section.doubts),
         other_doubts=tuple(str(doubt) for doubt in section.doubts if not doubt.suspends),
         passphrase=section.read_secret("passphrase") or "",
         endpoint=section.endpoint or "",

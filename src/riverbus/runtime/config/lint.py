@@ -125,7 +125,7 @@ def _of_empty_passphrase(environ: Mapping[str, str]) -> Iterator[Doubt]:
     remedy = "give its value in single quotes or, for no encryption, remove it or set RIVERBUS_BACKUP_PLAINTEXT=true"
     for name in (_PASSPHRASE, f"{_PASSPHRASE}_FILE"):
         if environ.get(name) == "":
-            yield Doubt(name, f"is set but empty, {_CUT}", remedy, (Action.EXPIRY, Action.FIRST_PLAIN_UPLOAD))
+            yield Doubt(name, f"is set but empty, {_CUT}", remedy, (Action.EXPIRY, Action.PLAIN_UPLOAD))
 
 
 def _of_passphrase(passphrase: str) -> Iterator[Doubt]:

@@ -17,8 +17,7 @@ class Action(Enum):
 
     EVICTION = "no key is evicted, so writes get OOM when memory is full"
     EXPIRY = "no backup is deleted"
-    PLAIN_UPLOAD = "no unencrypted backup is uploaded to a bucket"
-    FIRST_PLAIN_UPLOAD = "no unencrypted backup is uploaded to a bucket, unless the last one was unencrypted too"
+    PLAIN_UPLOAD = "no unencrypted backup is uploaded to a bucket, unless the last one was unencrypted too"
 
 
 class Doubt(NamedTuple):
