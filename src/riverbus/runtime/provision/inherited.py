@@ -38,7 +38,7 @@ def inherit(environ: Mapping[str, str]) -> Inherited:
     except ConfigError as error:
         raise ValueError("; ".join(error.problems)) from None
     if doubts := [str(doubt) for doubt in config.doubts if doubt.suspends]:  # the new files would hide their causes
-        raise ValueError(f"--from-env: no setting must be in doubt, but {'; '.join(doubts)}")
+        raise ValueError(f"--from-env: correct these settings first: {'; '.join(doubts)}")
     environ = variables.resolved(environ)
     stated = [name for name in settings_in(environ) if environ[name]]
     left_out = [name for name in stated if _is_left_out(name, environ[name])]
