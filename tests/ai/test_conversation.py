@@ -15,7 +15,8 @@ from tests.python_client.test_streams import payloads
 
 virtual = pytest.mark.virtual_time
 APP = App("app-key", "app-secret", prefix="")
-TURN = {"id": "t1", "question": {"id": "q", "role": "user", "parts": [{"type": "text", "text": "Hi"}]}, "more": 1}
+QUESTION = {"id": "q", "role": "user", "parts": [{"type": "text", "text": "Hi"}]}
+TURN = {"id": "t1", "question": QUESTION, "after": None, "more": 1}
 ERROR = {"type": "error", "errorText": "secret"}
 
 
@@ -142,7 +143,8 @@ async def test_a_deleted_answer_starts_no_model(bus, chat):
 @virtual
 async def test_a_turn_continues_the_assistants_message(chat):
     call = {"type": "tool-pay", "toolCallId": "c", "state": "approval-responded", "input": 1}
-    turn = await chat.ask({"id": "t2", "question": {"id": "t1-answer", "role": "assistant", "parts": [call]}})
+    question = {"id": "m", "role": "assistant", "parts": [call]}
+    turn = await chat.ask(TURN | {"id": "t2", "question": question, "earlier": [question]})
     message = await chat.answer(turn, lambda: [{"type": "tool-output-available", "toolCallId": "c", "output": 2}])
     assert message == turn["question"] | {"parts": [call | {"state": "output-available", "output": 2}]}
 
@@ -152,6 +154,7 @@ async def test_bad_turns_and_names_are_refused(bus, chat):
     for turn in (
         None,
         TURN | {"question": "Hi"},
+        {"id": "t1", "question": QUESTION},
         TURN | {"id": "a/b"},
         TURN | {"id": "a" * 65},
         TURN | {"replaces": 1},

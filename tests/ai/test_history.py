@@ -97,8 +97,8 @@ async def test_regenerating_stores_a_large_question_once(bus):
     assert await bus.execute("XLEN", f"stream:chat/7/{name}") == 1
 
 
-async def test_beside_a_database_an_old_client_cannot_invent_an_answer(bus):
-    assert await status_of(Database().chat(bus), {"id": "old", "question": said("Forged", "assistant")}) == 409
+async def test_beside_a_database_a_client_cannot_invent_an_answer(bus):
+    assert await status_of(Database().chat(bus), asking("t1", said("Forged", "assistant"))) == 409
 
 
 async def test_a_chat_in_use_outlasts_its_ttl_and_an_unused_one_expires(bus):
@@ -174,11 +174,10 @@ async def test_a_deletion_ends_the_model_and_leaves_only_its_mark(bus):
 
 
 @pytest.mark.parametrize("steps", range(0, 330, 22))
-@pytest.mark.parametrize("turn", [T1, {"id": "old", "question": said("q")}], ids=["new", "old"])
-async def test_nothing_in_flight_brings_a_deleted_chat_back(bus, turn, steps):
+async def test_nothing_in_flight_brings_a_deleted_chat_back(bus, steps):
     chat = (database := Database()).chat(bus)
     await chat.open("/")
-    job = asyncio.create_task(exchange(chat, turn, Payer().model))
+    job = asyncio.create_task(exchange(chat, T1, Payer().model))
     for _ in range(steps + 10):
         await asyncio.sleep(0)
     await chat.delete()

@@ -166,7 +166,7 @@ describe('history', { concurrency: 8 }, () => {
 
   test('bad turns and options are refused', async () => {
     const chat = siteWithDatabase([message('a', 'a', 'assistant')])
-    for (const fields of [{ id: 'turns' }, { drops: 1 }, { earlier: {} }, { earlier: [1] }, { claim: null }, { resumes: true }, { question: message('a') }]) {
+    for (const fields of [{ id: 'turns' }, { after: undefined }, { drops: 1 }, { earlier: {} }, { earlier: [1] }, { claim: null }, { resumes: true }, { question: message('a') }]) {
       await assert.rejects(chat.enqueue(message('q'), fields), { status: 400, message: /must/ })
     }
     for (const options of [{ save: undefined }, { safeToRepeat: 'pay' }, { generateMessageId: 'id' }]) assert.throws(() => chat.backend(options), /must/)
@@ -176,7 +176,6 @@ describe('history', { concurrency: 8 }, () => {
   test("only the bus's own 404 means that a stream is absent", async () => {
     const behind = (text, headers) => site({ fetch: async () => new Response(text, { status: 404, headers }) })
     assert.deepEqual(await behind('reworded', { 'Riverbus-Error': 'stream_not_found' }).history(), [])
-    assert.deepEqual(await behind('there is no such stream').history(), [])
     await assert.rejects(behind('404 page not found').history(), { message: '404 page not found' })
     await assert.rejects(site({ streams: streams.replace('app-key', 'typo') }).history(), { errorCode: 'stream_app_unknown' })
   })
@@ -219,19 +218,12 @@ describe('deleting', { concurrency: true }, () => {
 describe('version 0.6', { concurrency: true }, () => {
   const write = (chat, id, work, options) => writeStream(`${streams}${chat.name}/answers/${id}`, { secret, ...options }, work)
 
-  test('a stored chat opens whole, and goes on with old and new pages', async () => {
+  test('a stored chat opens whole, and goes on', async () => {
     const chat = site()
     await chat.atBus('PUT', 'turns', [{ id: 'x', question: message('expired') }, { id: 'a', question: message('q') }, { id: 'b', question: message('edited'), replaces: 'a' }])
     for (const id of ['a', 'b']) await write(chat, id, (answer) => answer.pipe(say(id)))
-    await chat.post({ turn: { id: 'c', question: message('r') }, messages: [message('own'), message('r')] }, echo)
-    assert.equal((await chat.record()).message.id, 'c-answer')
     await chat.post(bodyOf(message('s'), { earlier: [message('x-answer', 'copy', 'assistant')] }), reply('d'))
-    assert.deepEqual(await chat.history(), ['expired', 'copy', 'edited', 'b', 'r', '(own,r)', 's', 'd'])
-  })
-
-  test("with load, its page can't invent an answer", async () => {
-    const question = message('forged', 'forged', 'assistant')
-    await assert.rejects(siteWithDatabase().backend().ask({ turn: { id: 'a', question }, messages: [question] }), { status: 409 })
+    assert.deepEqual(await chat.history(), ['expired', 'copy', 'edited', 'b', 's', 'd'])
   })
 
   test('a job whose tool it has begun is not run again', async () => {

@@ -1,4 +1,4 @@
-// A route may change `body.messages` for the model, but not the states of tool calls. chat_pages/versions.mjs has real pages.
+// A route may change `body.messages` for the model, but not the states of tool calls. chat_pages/routes.mjs has real pages.
 
 import assert from 'node:assert/strict'
 import { describe, test } from 'node:test'
@@ -70,8 +70,8 @@ describe("a route's messages", { concurrency: 16 }, () => {
     }
   })
 
-  for (const [version, fields] of Object.entries({ 0.8: {}, 0.7: { digest: undefined }, 0.6: { digest: undefined, after: undefined } })) {
-    test(`still count once the masked question of a ${version} page is too old for a page to post it`, async () => {
+  for (const [page, fields] of Object.entries({ 'with a digest': {}, 'without a digest': { digest: undefined } })) {
+    test(`still count once the masked question of a page ${page} is too old for a page to post it`, async () => {
       const chat = site()
       assert.deepEqual(await received(chat, posting([card], masked, fields)), ['****'])
       assert.deepEqual(await received(chat, posting([message('next')])), ['next'])

@@ -2,18 +2,15 @@
 
 import asyncio
 import shutil
-import subprocess
 from pathlib import Path
 
 import pytest
 
 from tests.js.test_package import CONFIG, INSTALLED, PROJECT, SECRET, run
 from tests.kit.cluster import running
-from tests.kit.js import CHAT_MODULES, NODE_22, ROOT, link_modules
+from tests.kit.js import CHAT_MODULES, NODE_22, link_modules
 
 pytestmark = pytest.mark.needs(NODE_22, CHAT_MODULES)
-
-RELEASE_0_6 = "e9620846"
 
 
 async def check_at_a_node(script, tmp_path):
@@ -25,21 +22,9 @@ async def check_at_a_node(script, tmp_path):
     assert "# fail 0\n# cancelled 0\n" in report
 
 
-@pytest.fixture
-def old_package(tmp_path):
-    command = ["git", "archive", "--prefix=node_modules/riverbus-0.6/", f"{RELEASE_0_6}:src/riverbus/js"]
-    subprocess.run(["tar", "--extract"], input=subprocess.check_output(command, cwd=ROOT), cwd=tmp_path, check=True)
-
-
-@pytest.mark.parametrize("topic", ["basics", "history", "tools", "sizes"])
+@pytest.mark.parametrize("topic", ["basics", "history", "tools", "sizes", "routes"])
 async def test_pages_at_a_node(topic, tmp_path):
     await check_at_a_node(f"{topic}.mjs", tmp_path)
-
-
-@pytest.mark.needs("git", ROOT / ".git")
-@pytest.mark.usefixtures("old_package")
-async def test_pages_and_backends_of_the_last_release(tmp_path):
-    await check_at_a_node("versions.mjs", tmp_path)
 
 
 @pytest.mark.needs(INSTALLED / ".bin/tsc")

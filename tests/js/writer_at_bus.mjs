@@ -125,9 +125,9 @@ scenario("lost replies store nothing twice, and readers begin at the ids", async
   assert.deepEqual(await read(url, { since: /id: (.+\.end)/.exec(events)[1] }), ["complete"]);
 });
 
-scenario("a node that ignores Stream-Writer, as 0.4 does, and a wrong secret are named", async (url) => {
-  const old = (address, { headers: { "Stream-Writer": _, ...headers }, ...init }) => fetch(address, { ...init, headers });
-  await assert.rejects(write(url, assert.fail, { fetch: old }), { code: "unsupported" });
+scenario("a proxy that removes Stream-Writer and a wrong secret are named", async (url) => {
+  const proxy = (address, { headers: { "Stream-Writer": _, ...headers }, ...init }) => fetch(address, { ...init, headers });
+  await assert.rejects(write(url, assert.fail, { fetch: proxy }), { code: "unsupported", message: /Stream-Writer/ });
   await assert.rejects(write(url, assert.fail, { secret: "wrong" }), { code: "refused", status: 401 });
 });
 
@@ -170,13 +170,11 @@ scenario("a step with a bad or a used name fails the answer", async (url) => {
 });
 
 scenario("a job writes neither an absent answer nor one that was stopped before it", async (url) => {
-  const refusal = () => new Response("Stream-Writer must be take, append or renew\n", { status: 400 });
-  const old = async (address, init) => (init.headers["Stream-Writer"] === "take-existing" ? refusal() : fetch(address, init));
   await stopAnswer(url, { secret });
-  for (const each of [fetch, old]) await assert.rejects(write(url, assert.fail, { create: false, fetch: each }), { code: "absent" });
+  await assert.rejects(write(url, assert.fail, { create: false }), { code: "absent" });
   await createStream(url, { secret });
   await stopAnswer(url, { secret });
-  for (const each of [fetch, old]) assert.equal((await write(url, assert.fail, { create: false, fetch: each })).end, "stopped");
+  assert.equal((await write(url, assert.fail, { create: false })).end, "stopped");
   assert.deepEqual(await read(url), ["stopped"]);
 });
 

@@ -139,8 +139,7 @@ scenario("mistakes throw at once", async () => {
   for (const options of [{ again: true }, { lease: 0.5 }, { retryWithin: "1" }, { ttl: NaN }, { name: "é" }, { secret: "" }, { leas: 1 }]) {
     await assert.rejects(write(assert.fail, options), new RegExp(Object.keys(options)[0]));
   }
-  faults.take = [status(501), status(200)];
-  await assert.rejects(write(assert.fail), { code: "unsupported" });
+  faults.take = [status(200)];
   await assert.rejects(write(assert.fail), { code: "unreadable" });
   assert.equal(now, 0);
   await assert.rejects(write((answer) => answer.pipe("text")), /pipe must get an iterable .* got string$/);

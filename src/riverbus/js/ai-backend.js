@@ -26,11 +26,6 @@ export class Backend {
     return this.opening.url
   }
 
-  /** A backend of version 0.6 does not: it takes the page's messages, records no answers, and knows no claims. */
-  get ownsHistory() {
-    return this.opening?.version !== undefined
-  }
-
   /** Returns the token that all readers share. Those that are refused together cause one request. */
   token = async (refusal) => {
     if (refusal || !this.opening) await this.#renew()
@@ -50,7 +45,7 @@ export class Backend {
   /** Posts a turn with the fields of the chat's request. That may be repeated, since the backend knows it by its id. */
   async send(turn, messages, { chatId, trigger, messageId, body, headers }, retryOptions) {
     const posted = this.opening.messages ? [] : messages
-    const digest = this.ownsHistory && posted.length && !turn.claim ? digestOf(posted) : undefined
+    const digest = posted.length && !turn.claim ? digestOf(posted) : undefined
     const fields = { ...body, id: chatId, messages: posted, trigger, messageId, turn: { ...turn, digest } }
     const text = JSON.stringify({ ...(await valueOf(this.#options.body)), ...fields })
     await repeat(() => this.#request({ method: 'POST', body: text }, headers), { retryMs: SEND_RETRY_MS, ...retryOptions })
@@ -70,7 +65,7 @@ export class Backend {
 
   async #open() {
     const opening = this.#parseOpening(await this.#request({ method: 'GET', cache: 'no-store' }))
-    if (this.ownsHistory) this.noteEpoch(opening.epoch)
+    if (this.opening) this.noteEpoch(opening.epoch)
     this.opening = opening
     this.onChange()
   }
@@ -78,9 +73,10 @@ export class Backend {
   #parseOpening(text) {
     try {
       const { url, token, ...others } = JSON.parse(text)
+      if (others.version === undefined) throw new TypeError('version is missing')
       return { ...others, url: addressOf(url), token: token.trim() }
     } catch (error) {
-      throw new StreamError('unreadable', `GET ${this.#route} must answer with url and token in JSON`, error)
+      throw new StreamError('unreadable', `GET ${this.#route} must answer with url, token and version in JSON`, error)
     }
   }
 

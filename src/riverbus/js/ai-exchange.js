@@ -47,7 +47,7 @@ export class Exchange {
     return !this.end && !this.error
   }
 
-  /** Whether the turn has the form of version 0.6, in which the turn's id decides the answer's, and nobody claims a call. */
+  /** Whether version 0.6 stored the turn. Its id then decides the answer's id, and its calls may have run without a claim. */
   get isOld() {
     return this.turn.after === undefined
   }

@@ -92,7 +92,7 @@ export class PageTools {
     const { follower } = this
     this.#stopped.add(exchange)
     await follower.until(() => !exchange.isRunning, END_WAIT_MS)
-    if (exchange.end !== 'complete' || exchange.isOld || !follower.backend.ownsHistory) return
+    if (exchange.end !== 'complete' || exchange.isOld) return
     const message = follower.view.messages.findLast(({ id }) => id === exchange.messageId)
     const mayHaveCalls = waitingCalls(message).length > 0 || (message && isStub(message))
     if (mayHaveCalls) await this.#claim(STOP_CLAIM, exchange, request)
@@ -138,11 +138,11 @@ export class PageTools {
   }
 
   #mayRunElsewhere({ toolCallId }, exchange) {
-    const { backend, log, window, exchangeOf } = this.follower
+    const { log, window, exchangeOf } = this.follower
     const isInherited = waitingCalls(exchange.turn.question).some((part) => part.toolCallId === toolCallId)
     const writers = isInherited ? window.turns.map(exchangeOf).filter((each) => each.messageId === exchange.messageId) : [exchange]
     const isClaimedByOther = ({ turn }) => ![undefined, this.#page].includes(log.claimant(turn.id, toolCallId))
-    return !backend.ownsHistory || writers.some((each) => each.isOld || isClaimedByOther(each))
+    return writers.some((each) => each.isOld || isClaimedByOther(each))
   }
 }
 

@@ -63,8 +63,8 @@ export class Recovery {
   }
 
   willResume(exchange) {
-    const { backend, window } = this.#follower
-    const isWanted = valueOf(this.#resumes) && backend.ownsHistory && INTERRUPTIONS.includes(exchange.end)
+    const { window } = this.#follower
+    const isWanted = valueOf(this.#resumes) && INTERRUPTIONS.includes(exchange.end)
     return isWanted && window.turns.slice(-RESUMES_MAX).filter(({ resumes }) => resumes).length < RESUMES_MAX
   }
 
@@ -73,7 +73,7 @@ export class Recovery {
     const { unsent, isSending } = this.#sender
     if (isSending) return
     const exchange = this.#last
-    const isResumable = this.#follower.backend.ownsHistory && ['failed', ...INTERRUPTIONS].includes(exchange?.end)
+    const isResumable = ['failed', ...INTERRUPTIONS].includes(exchange?.end)
     const former = unsent?.request ?? this.request
     const request = { ...former, headers: options?.headers ?? former.headers, body: options?.body ?? former.body }
     if (unsent) return this.#ask({ ...unsent, request })
@@ -84,10 +84,10 @@ export class Recovery {
 
   /** Records the outputs of tools that have outlasted a Stop, by a turn that gets no answer. */
   async keepOutputs(exchange) {
-    const { backend, view } = this.#follower
+    const { view } = this.#follower
     const question = this.#lastMessage
     const hasOutputs = exchange === this.#last && question !== view.messages.at(-1) && question?.parts.some(hasOutput)
-    if (!hasOutputs || !backend.ownsHistory || this.#sender.isSending) return
+    if (!hasOutputs || this.#sender.isSending) return
     const request = { ...this.request, trigger: 'submit-message', messageId: question.id }
     await this.#sender.ask({ question, skipsAnswer: true, request }).catch(() => {}) // the sender keeps the error
   }

@@ -191,7 +191,7 @@ export class ConversationTransport {
 
   /** Once a new question is recorded, outputs and approvals that were never sent give way to the backend's history. */
   #forgetUnsentResponses() {
-    if (!this.#backend.ownsHistory || this.#sender.isSending) return
+    if (!this.#backend.opening || this.#sender.isSending) return
     const turnId = this.#follower.window.lastQuestionTurn?.id ?? null
     const isNew = this.#questionTurnId !== undefined && turnId !== this.#questionTurnId
     if (isNew) this.#mirror.forgetResponses()

@@ -136,20 +136,7 @@ export class Attempt {
       'Writer-TTL': ttlMs,
       'Writer-Name': name,
     }
-    const request = { headers, signal, timeoutMs: this.#lease.timeoutMs }
-    return create ? this.endpoint.ask('take', request) : this.#takeExisting(request)
-  }
-
-  /** Takes the stream unless it is absent. Below level 13, a probe before the take checks that. */
-  async #takeExisting(request) {
-    try {
-      return await this.endpoint.ask('take-existing', request)
-    } catch (error) {
-      if (error?.code !== 'unsupported') throw error
-    }
-    const headers = { 'Producer-Id': this.id, 'Producer-Epoch': 1, 'Producer-Seq': 1 }
-    const reply = await this.endpoint.ask('append', { ...request, headers })
-    return reply.outcome === 'absent' ? reply : this.endpoint.ask('take', request)
+    return this.endpoint.ask(create ? 'take' : 'take-existing', { headers, signal, timeoutMs: this.#lease.timeoutMs })
   }
 
   #begin({ shard, ttl }) {

@@ -13,7 +13,7 @@ import { isTemporary, sleep } from './retries.js'
 const READS_MAX = 100 // a node's limit
 const POLL_INTERVAL_MS = 40 // a writer sends its messages as often
 const EMPTY_POLL_INTERVAL_MS = 1000 // a node that drains answers at once
-const UNSUPPORTED_MS = 60000 // then the node may have been upgraded
+const UNSUPPORTED_MS = 60000 // then the proxy may have been reconfigured
 // A reader's own request may fare otherwise: its `fetch` may add a credential, it gets any content type, and it waits
 // for an identity provider's keys.
 const ASK_ALONE = [401, 403, 406, 503]

@@ -87,7 +87,7 @@ export class Follower {
 
   exchangeOf = (turn) => {
     if (!this.#exchanges.has(turn.id)) {
-      const awaitEntry = (exchange) => this.until(() => exchange.entry || !this.backend.ownsHistory, ENTRY_WAIT_MS)
+      const awaitEntry = (exchange) => this.until(() => exchange.entry, ENTRY_WAIT_MS)
       this.#exchanges.set(turn.id, new Exchange(turn, { onChange: () => this.#arrange(), onProgress: this.#onProgress, awaitEntry }))
     }
     return this.#exchanges.get(turn.id)

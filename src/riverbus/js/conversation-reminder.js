@@ -18,7 +18,7 @@ export class Reminder {
   }
 
   check() {
-    if (!this.#follower.backend.ownsHistory) return
+    if (!this.#follower.backend.opening) return
     if (this.#followsUnknownMessage()) this.#reopen()
     const cause = this.#missing()
     if (cause === this.#cause) return

@@ -72,7 +72,7 @@ export class Sender {
 
   /** Returns the questions that have not reached the backend, and that stay before a new one. One answer is for them all. */
   #undeliveredBefore(question, dropped) {
-    if (question.role !== 'user' || !this.#follower.backend.ownsHistory) return []
+    if (question.role !== 'user' || !this.#follower.backend.opening) return []
     const undelivered = this.pending.filter(({ onlyAdds, exchange }) => onlyAdds && exchange.error.code === 'unreachable')
     return undelivered.map((ask) => ask.question).filter(({ id }) => id !== question.id && !dropped.includes(id))
   }
@@ -112,15 +112,10 @@ export class Sender {
 
   async #send(ask) {
     const follower = this.#follower
-    const { backend, view } = follower
+    const { backend } = follower
     if (backend.isDeleted || !follower.window.offset) throwIfAborted(follower.signal)
-    const { turn, messages, gone } = this.#compose(ask)
-    const replaced = view.exchanges.filter((each) => each.isRunning && gone.has(each.messageId))
+    const { turn, messages } = this.#compose(ask)
     await backend.send(turn, messages, ask.request)
-    if (!backend.ownsHistory) {
-      for (const exchange of replaced) follower.stop(exchange).catch(() => {}) // nobody sees it any more
-      follower.setOwn(view.own.filter(({ id }) => !gone.has(id)))
-    }
     const isRecorded = () => ask.exchange.isRecorded
     while (!(await follower.until(() => isRecorded() || follower.error, RECORD_WAIT_MS))) {
       throwIfAborted(follower.signal)
@@ -129,7 +124,7 @@ export class Sender {
     if (!isRecorded()) throw follower.error
   }
 
-  /** Returns the turn, the messages up to it, and the ids of those that it drops. */
+  /** Returns the turn, and the messages up to it. */
   #compose(ask) {
     const { backend, view, window } = this.#follower
     const question = this.#latestQuestion(ask)
@@ -139,19 +134,14 @@ export class Sender {
     const messages = index < 0 && question.parts.length ? [...said, question] : said
     const firstQuestionGone = gone.find(({ id, role }) => role === 'user' && window.turns.some((each) => each.question.id === id))
     const replaces = window.turns.findLast((each) => each.question.id === firstQuestionGone?.id)?.id
-    const turn = { id: ask.exchange.turn.id, question, replaces }
-    if (backend.ownsHistory) {
-      const answered = said.filter((message, at) => message !== kept[at] && message.parts.some(hasOutput))
-      turn.after = (index < 0 ? kept.at(-1) : kept[index - 1])?.id ?? null
-      turn.drops = gone[0]?.id
-      turn.epoch = backend.opening.epoch
-      turn.resumes = ask.resumes
-      turn.skipsAnswer = ask.skipsAnswer
-      if (ask.resumes) turn.continues = ask.writer?.turn.id
-      if (view.earlier.length) turn.earlier = view.earlier
-      if (answered.length && question.role === 'user') turn.answered = answered
-    }
-    return { turn, messages, gone: new Set(gone.map(({ id }) => id)) }
+    const after = (index < 0 ? kept.at(-1) : kept[index - 1])?.id ?? null
+    const { resumes, skipsAnswer } = ask
+    const turn = { id: ask.exchange.turn.id, question, replaces, after, drops: gone[0]?.id, epoch: backend.opening.epoch, resumes, skipsAnswer }
+    const answered = said.filter((message, at) => message !== kept[at] && message.parts.some(hasOutput))
+    if (resumes) turn.continues = ask.writer?.turn.id
+    if (view.earlier.length) turn.earlier = view.earlier
+    if (answered.length && question.role === 'user') turn.answered = answered
+    return { turn, messages }
   }
 
   /** Returns the question to post. An assistant's is the history's version, with this page's responses. */

@@ -10,9 +10,6 @@ const TIMEOUT_MS = 12000 // a node lets a request wait 10 s for a leader
 const SMALL_BODY_LENGTH_MAX = 16384
 const UPLOAD_LENGTH_PER_MS = 100 // a larger body gets the time that it needs at 100 kB/s
 const PAUSE_MS_MAX = 1000 // readers wait meanwhile
-const UNSUPPORTED_CODES = ['writer_needs_upgrade', 'producer_incomplete'] // the latter if Stream-Writer has not arrived
-const OF_OLD_NODE = /Producer-Epoch/ // 0.4 reads a take as a producer's append that lacks this header
-const OF_LEVEL_12 = /level 13|must be (take, append or renew|restart or continue)$/m // the latter are of 0.5
 
 export class Endpoint {
   #credential
@@ -125,12 +122,6 @@ async function withTimeout(ms, signal, run) {
 
 function errorOf(response, text) {
   const error = responseError(response, text)
-  if (error.errorCode && !UNSUPPORTED_CODES.includes(error.errorCode)) return error
-  if ([400, 501].includes(error.status) && OF_LEVEL_12.test(text)) {
-    return new StreamError('unsupported', 'steps need Riverbus 0.6 at every node, and level 13: finish the upgrade', error)
-  }
-  const isOldNode = error.status === 400 && OF_OLD_NODE.test(text)
-  if (!error.errorCode && error.status !== 501 && !isOldNode) return error
-  const message = `writeStream needs Riverbus 0.5 at every node, and level 12. The reply was: ${error.message}`
-  return new StreamError('unsupported', message, error)
+  if (error.errorCode !== 'producer_incomplete') return error // without Stream-Writer, a take looks like a producer's append
+  return new StreamError('unsupported', `a proxy must forward the Stream-Writer header. The reply was: ${error.message}`, error)
 }

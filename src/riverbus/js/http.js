@@ -13,12 +13,6 @@ const APP_AND_NAME = /^(https?:\/\/[^/?]+[^?]*?(?:\/streams)+\/[^/?]+\/)([^?]+)/
 const URL_TOKEN = /\?(?:.*&)?token=([^&]+)/
 const READ_PARAMETER = /^(offset|live|cursor|keepalive)(=|$)/
 export const POLL_QUIET_MS = 4500 // a node ends a long poll with `keepalive=1` after 4 s (STREAM_KEEPALIVE_POLL_S in limits.py)
-// Nodes before 0.6 send no error codes.
-const REFUSALS_OF_OLD_NODES = {
-  stream_exists: { status: 409, sentence: 'the stream exists' },
-  stream_not_found: { status: 404, sentence: 'no such stream' },
-  stream_too_large: { status: 413, sentence: 'stream_bytes' },
-}
 
 /** Returns a stream's absolute URL, without a fragment. Throws if no request to it could succeed. */
 export function addressOf(url) {
@@ -84,15 +78,9 @@ export function responseError({ status, headers }, text) {
   return Object.assign(new Error(describeResponse(fields)), fields, { errorCode: fields.headers['riverbus-error'] })
 }
 
-/**
- * Returns whether an error is this refusal of the bus, and not another with its status, such as a proxy's.
- *
- * @param {keyof typeof REFUSALS_OF_OLD_NODES} code
- */
+/** Returns whether an error is this refusal of the bus, and not another with its status, such as a proxy's. */
 export function isRefusal(error, code) {
-  if (error?.errorCode) return error.errorCode === code
-  const { status, sentence } = REFUSALS_OF_OLD_NODES[code]
-  return error?.status === status && error.message.includes(sentence)
+  return error?.errorCode === code
 }
 
 export function notAStream() {

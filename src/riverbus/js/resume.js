@@ -131,8 +131,7 @@ export function withToken(pusher, fetchToken) {
   // About rights, a token that was made after the page asked for the channel is the backend's last word.
   const onRefused = (asker, token, { status = 401, type, error, message, error_code }) => {
     asker.subscriptionPending = false // pusher-js would never subscribe or unsubscribe it again
-    const lacksChannel = error_code ? error_code === 'token_lacks_channel' : /rights\.subscribe/.test(error)
-    const lacksRight = type === 'Removed' || lacksChannel
+    const lacksRight = type === 'Removed' || error_code === 'token_lacks_channel'
     const mayHelp = lacksRight ? token.number <= askedAfter.get(asker) : status === 401
     if (mayHelp) tokens.discard(token, { status, reason: error ?? message })
     else askedAfter.delete(asker)
@@ -174,9 +173,8 @@ export function withToken(pusher, fetchToken) {
   return pusher
 }
 
-/** Returns whether a `pusher:error` refuses the connection's token. Nodes before 0.6 send only a sentence. */
-function isAboutToken({ error_code, message }) {
-  if (!error_code) return /\btoken\b/.test(message)
+/** Returns whether a `pusher:error` refuses the connection's token. */
+function isAboutToken({ error_code = '' }) {
   return /^(token|provider)_/.test(error_code) && error_code !== 'provider_changed'
 }
 

@@ -47,7 +47,7 @@ export class StreamError extends Error {
     | ('taken' | 'superseded' | 'lost' | 'absent' | 'unsupported') // only for a writer
   /** The HTTP status of the last response, if that was an error. */
   readonly status?: number
-  /** The bus's code for that response, such as `stream_not_found`. A proxy or a node before 0.6 gives none. */
+  /** The bus's code for that response, such as `stream_not_found`. A proxy's response has none. */
   readonly errorCode?: string
 }
 

@@ -198,7 +198,7 @@ describe('conversations', { concurrency: true }, () => {
   test('bad input is refused, and a page may not write', async (t) => {
     const { post, conversation } = site(t, assert.fail)
     const { question } = turnOf('a')
-    const badMessages = [[], [{ ...question, role: 'system' }], [{ ...question, parts: [{ type: 'text', text: {} }] }]]
+    const badMessages = [null, [{ ...question, role: 'system' }], [{ ...question, parts: [{ type: 'text', text: {} }] }]]
     for (const body of [null, {}, bodyOf('../a'), ...badMessages.map((messages) => ({ ...bodyOf('a'), messages }))]) {
       const response = await post(body)
       assert.match(`${response.status} ${await response.text()}`, /^400 .* must /)

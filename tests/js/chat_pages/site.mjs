@@ -18,7 +18,7 @@ export const call = (toolCallId) => ({ type: 'tool-input-available', toolCallId,
 export const textOf = ({ parts }) => parts.map((part) => part.text ?? part.output ?? '').join('')
 export const messageOf = (id, role = 'user') => ({ id, role, parts: [{ type: 'text', text: id }] })
 export const turnOf = (id) => ({ id, question: { ...messageOf(id), id: `q${id}` } })
-export const bodyOf = (id) => ({ turn: turnOf(id), messages: [turnOf(id).question] })
+export const bodyOf = (id) => ({ turn: { ...turnOf(id), after: null }, messages: [turnOf(id).question] })
 export const echo = ({ body }) => ReadableStream.from(say(`re ${textOf(body.turn.question)}`))
 export const recite = ({ body }) => ReadableStream.from(say(body.messages.map(textOf).join('/')))
 const asJson = (value) => JSON.parse(JSON.stringify(value))
@@ -49,8 +49,8 @@ export function database(rows = []) {
 }
 
 /** Returns a conversation with its backend. */
-export function site(t, generate = echo, { Backend = Conversation, name = `chat/${randomUUID()}`, onError = () => {}, ...more } = {}) {
-  const conversation = new Backend(name, { streams, secret, ...more })
+export function site(t, generate = echo, { name = `chat/${randomUUID()}`, onError = () => {}, ...more } = {}) {
+  const conversation = new Conversation(name, { streams, secret, ...more })
   const ended = []
   const options = { onEnd: ({ end, message }) => ended.push([end, textOf(message)]), onError }
   const route = (init) => conversation.respond(new Request('http://127.0.0.1/', init), generate, options)
@@ -73,9 +73,9 @@ export function site(t, generate = echo, { Backend = Conversation, name = `chat/
 
 /** `intercept` gets each URL, request, and a function that sends it. `tool` gives a call's output. */
 function openPage(t, route, given = {}) {
-  const { intercept = (url, init, send) => send(), Transport = ConversationTransport, last, options, tool, ...chatOptions } = given
+  const { intercept = (url, init, send) => send(), last, options, tool, ...chatOptions } = given
   const send = (url, init) => intercept(url, init, () => (url === '/api/chat/1' ? route(init) : fetch(url, init)))
-  const transport = new Transport({ id: '1', last, fetch: send, ...options })
+  const transport = new ConversationTransport({ id: '1', last, fetch: send, ...options })
   const calls = []
   const states = []
   const withTool = tool && {

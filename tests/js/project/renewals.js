@@ -95,11 +95,10 @@ async function refusalsAround({ mock }, data) {
   return refusals;
 }
 
-for (const data of [{ message: REFUSAL.reason }, { message: "reworded", error_code: "token_revoked" }]) {
-  test(`the token function of a connection learns of a refusal, and not at the next renewal: ${data.message}`, async (context) => {
-    assert.deepEqual(await refusalsAround(context, data), [undefined, { status: 401, reason: data.message }, undefined]);
-  });
-}
+test("the token function of a connection learns of a refusal, and not at the next renewal", async (context) => {
+  const data = { message: "reworded", error_code: "token_revoked" };
+  assert.deepEqual(await refusalsAround(context, data), [undefined, { status: 401, reason: data.message }, undefined]);
+});
 
 test("an error's code counts, and not a token in its sentence", async (context) => {
   assert.deepEqual(await refusalsAround(context, { message: "token", error_code: "client_dropped" }), [undefined, undefined]);

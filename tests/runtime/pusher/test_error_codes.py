@@ -16,7 +16,6 @@ from tests.runtime.streams.streaming import APP, URL, streaming
 
 ROOT = Path(__file__).parents[3]
 SOURCE = ROOT / "src/riverbus"
-RETIRED = {Cause.WRITER_NEEDS_UPGRADE}  # only earlier releases send these, and their codes stay reserved
 
 
 @pytest.fixture(scope="module")
@@ -35,7 +34,7 @@ def row_of(node):
 
 
 def test_no_row_is_unused_or_without_advice(nodes):
-    assert set(Cause) - set(map(row_of, nodes)) == RETIRED
+    assert not set(Cause) - set(map(row_of, nodes))
     assert all(cause.advice and (cause.status or cause.socket_code) for cause in Cause)
 
 

@@ -52,8 +52,7 @@ def _deleted() -> BadTurn:
 
 
 def _check_epoch(view: ChatView, turn: Json) -> None:
-    is_from_before = "after" in turn and view.epoch not in (None, turn.get("epoch"))
-    if is_from_before or view.is_being_deleted:
+    if view.epoch not in (None, turn.get("epoch")) or view.is_being_deleted:
         raise _deleted()
 
 
@@ -97,11 +96,10 @@ async def _placed(view: ChatView, turn: Json) -> Json:
     else:
         if own is not None:
             turn["drops"] = own["id"]
-        if view.options.generate_message_id is not None and "after" in turn:
+        if view.options.generate_message_id is not None:
             turn["messageId"] = str(await call_app(view.options.generate_message_id))
-    if "after" in turn:
-        shown = [message for message in without_empty(history[:index]) if message["role"] != "system"]
-        turn["after"] = shown[-1]["id"] if shown else None
+    shown = [message for message in without_empty(history[:index]) if message["role"] != "system"]
+    turn["after"] = shown[-1]["id"] if shown else None
     return turn
 
 

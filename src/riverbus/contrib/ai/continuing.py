@@ -32,10 +32,6 @@ async def continuation(view: ChatView, turn: Json, own: Json | None) -> Json:
     posted = turn["question"]
     previous = _last_writer(view, posted["id"])
     answer = view.log.answers.get(previous["id"]) if previous else None
-    is_lacking = answer is None and (own is None or not own["parts"])
-    may_be_clients_own = "after" not in turn and view.options.load is None  # version 0.6 sends no `earlier`
-    if is_lacking and may_be_clients_own:
-        return {"continues": None}
     if _is_running(view, posted["id"]) or (previous is not None and answer is None):
         raise stale("a message that is still being written")
     if previous is None or answer is None:

@@ -29,9 +29,6 @@ async def store_large(streams: ChatStreams, entry: Json, inline_bytes_max: int) 
         texts[digest] = body.decode()
         return _stub_of(message, digest)
 
-    is_old_turn = "question" in entry and "after" not in entry
-    if is_old_turn and len(json_of(entry)) <= MESSAGE_BYTES_MAX:  # its client knows no stubs
-        return entry
     name = _message_field(entry)
     short = entry | {name: shortened(entry[name], inline_bytes_max)} if name in entry else entry
     if "earlier" in entry:

@@ -48,6 +48,8 @@ def check_posted_turn(turn: Any) -> None:
     check_turn(turn)
     if turn["id"] in _RESERVED_IDS:
         raise BadTurn(f"a turn's 'id' must be none of {_RESERVED_IDS}, got {turn['id']!r}")
+    if "after" not in turn and "claim" not in turn:
+        raise BadTurn("a turn's 'after' must be a message's id or null, got none: reload the page")
     rules = {
         "after": (isinstance(turn.get("after"), str | None), "a message's id or null"),
         "drops": (isinstance(turn.get("drops"), str), "a message's id"),

@@ -10,7 +10,6 @@ import { keptChunks } from './kept.js'
 import { Output } from './output.js'
 import { messagesFor } from './posted.js'
 import { readUnrecorded } from './records.js'
-import { isOldTurn } from './requests.js'
 import { telemetry } from './telemetry.js'
 import { asJson, isApproved, lastStepOf, messageOf } from './transcript.js'
 import { StreamError } from '../retries.js'
@@ -130,7 +129,8 @@ function namingOf(snapshot, turn, kept) {
   if (kept) return { id: kept.id }
   if (recorded?.parts.length) return { id: recorded.id } // the database may have it
   const { id } = baseOf(turn)
-  if (turn.question.role === 'assistant' || turn.messageId || isOldTurn(turn)) return { id }
+  const hasFixedId = turn.messageId || turn.after === undefined // version 0.6 stored no `after`, and always used TURN-answer
+  if (turn.question.role === 'assistant' || hasFixedId) return { id }
   const isFree = (proposed) => typeof proposed === 'string' && proposed !== '' && indexOf(snapshot.messages, proposed) < 0
   return { chooseId: (proposed) => (isFree(proposed) ? proposed : id) }
 }

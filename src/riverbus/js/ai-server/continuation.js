@@ -6,7 +6,7 @@ import { UNKNOWN_OUTCOME } from '../ai-messages.js'
 import { indexOf } from './history.js'
 import { journalOf, keptChunks } from './kept.js'
 import { RESTARTABLE_ENDS, appendRecord } from './records.js'
-import { BadTurn, isOldTurn, stale } from './requests.js'
+import { BadTurn, stale } from './requests.js'
 import { asJson, hasResult, isApproved, messageOf } from './transcript.js'
 
 /** Returns the turn's `question`, the turn that it `continues`, and that one's attempt if a late job could add another. */
@@ -19,8 +19,6 @@ export async function continuationOf(chat, snapshot, history, turn) {
 
   const isEmptyAndCurrent = record?.message.parts.length === 0 && snapshot.before(previous) // no save has such a message
   const known = history[indexOf(history, turn.question.id)] ?? (isEmptyAndCurrent ? record.message : undefined)
-  const isOnlyAtPage = previous ? record.end === 'expired' && !known?.parts.length : !known
-  if (isOldTurn(turn) && isOnlyAtPage && !chat.load) return { ...link, question: turn.question }
   if (!known) throw stale('its message is gone')
   if (known.role !== 'assistant') throw new BadTurn("the assistant's message must not have the id of another role's message")
 

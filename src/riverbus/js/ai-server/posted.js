@@ -11,7 +11,6 @@ import { digestOf } from '../ai-digest.js'
 import { canonicalJson } from '../ai-messages.js'
 import { counterpartsOf } from './continuation.js'
 import { indexOf, wholeMessages } from './history.js'
-import { isOldTurn } from './requests.js'
 import { hasResult, isApproved } from './transcript.js'
 import { isStub } from '../conversation.js'
 
@@ -19,7 +18,7 @@ const ROUTE_CHANGES = 'route-changes-messages' // the type of an entry in the lo
 
 /** Returns the turn to record. If its page has sent no `digest`, it gets that of the messages as `ask` receives them. */
 export function withDigest({ load }, { turn, messages }) {
-  const needsDigest = !load && !isOldTurn(turn) && turn.digest === undefined && messages.length > 0
+  const needsDigest = !load && turn.digest === undefined && messages.length > 0
   return needsDigest ? { ...turn, receivedDigest: digestOf(messages) } : turn
 }
 
@@ -32,8 +31,7 @@ export async function messagesFor({ chat, turn, body }, before, message) {
   if (!mayCount || !(await usesPosted(chat, turn, posted, history))) return history
 
   const known = new Map(history.map((each) => [each.id, each]))
-  const isUnreadStub = (each) => isStub(each) && isOldTurn(turn) && isDeepStrictEqual(each, before[indexOf(before, each.id)])
-  const routes = posted.map((each) => (isUnreadStub(each) ? (known.get(each.id) ?? each) : withoutStored(each)))
+  const routes = posted.map(withoutStored)
   const current = turn.question.role === 'user' ? -1 : indexOfContinued(routes, turn.question)
   const merged = routes.map((each, index) => (index === current ? continued(turn, each, message) : withCallsOf(known.get(each.id), each)))
   return wholeMessages(chat, current < 0 ? [...merged, message] : merged)
@@ -50,7 +48,6 @@ async function usesPosted({ store }, turn, posted, history) {
   const isChanged = hasOtherQuestion || (digest !== undefined && digest !== digestOf(posted))
   const isKnown = (await store.readEntries()).some((entry) => entry?.type === ROUTE_CHANGES)
   if (isChanged && !isKnown) await store.appendToLog({ type: ROUTE_CHANGES })
-  if (isOldTurn(turn)) return true // only a page of version 0.6 may have the messages of the app's database
   return isChanged || isKnown || (turn.digest === undefined && differsFromHistory(turn, posted, history))
 }
 

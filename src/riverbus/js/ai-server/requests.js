@@ -19,11 +19,6 @@ export function stale(reason) {
   return new BadTurn(`a turn must follow the conversation as it is now, but ${reason}`, 409)
 }
 
-/** Returns whether a turn is from a page of version 0.6, which names no message that it follows. */
-export function isOldTurn(turn) {
-  return turn.after === undefined
-}
-
 export async function bodyOf(request) {
   const type = request.headers.get('content-type') // another site's form can't send this one
   if (!/^application\/json\b/i.test(type)) {
@@ -43,7 +38,6 @@ export async function checkBody(body) {
   if (turn.claim !== undefined) return checkClaim(turn.claim)
   checkFields(turn)
   if (!Array.isArray(messages)) throw new BadTurn(`messages must be a list, got ${typeOf(messages)}`)
-  if (isOldTurn(turn) && !messages.length) throw new BadTurn('messages must be a list with the question, got an empty list')
   await checkMessages([turn.question, ...(turn.earlier ?? []), ...(turn.answered ?? []), ...messages])
   if (turn.resumes && turn.question.role !== 'assistant') {
     throw new BadTurn("the question of a turn that resumes must be the assistant's message, got the user's")
@@ -69,6 +63,7 @@ function checkClaim(claim) {
 }
 
 function checkFields(turn) {
+  if (turn.after === undefined) throw new BadTurn("a turn's after must be a message's id or null, got none: reload the page")
   const strings = { after: 'string', digest: 'string', drops: 'string', epoch: 'string' }
   const types = { ...strings, resumes: 'boolean', skipsAnswer: 'boolean', earlier: 'Array', answered: 'Array' }
   for (const [field, type] of Object.entries(types)) {

@@ -101,7 +101,7 @@ export class Store {
     }
   }
 
-  /** Returns only the `attempt` and `end`. A HEAD would lack the sentence by which an old node names an absent stream. */
+  /** Returns only the `attempt` and `end`. */
   readAnswerState(turnId) {
     return this.readAnswer(turnId, 'now')
   }

@@ -4,7 +4,7 @@ import { checkResume, continuationOf, recordOutputs } from './continuation.js'
 import { undoTurn } from './deleting.js'
 import { Snapshot, indexOf, withoutSystem } from './history.js'
 import { settle } from './records.js'
-import { BadTurn, isOldTurn, stale } from './requests.js'
+import { BadTurn, stale } from './requests.js'
 import { ENTRY_BYTES_MAX, bytesOf, mapBounded } from './store.js'
 import { asJson } from './transcript.js'
 import { readVersion, writeVersion } from './versions.js'
@@ -22,7 +22,7 @@ const CROWDED_INLINE_BYTES_MAX = 2048 // for the earlier messages of a turn that
 export async function recordTurn(chat, posted) {
   const { store } = chat
   const [{ log, unrecorded }, epoch] = await Promise.all([settleFor(chat, posted), store.readEpoch()])
-  const isBeforeDeletion = epoch !== undefined && !isOldTurn(posted) && posted.epoch !== epoch
+  const isBeforeDeletion = epoch !== undefined && posted.epoch !== epoch
   if (isBeforeDeletion) throw deleted()
   const known = log.turns.get(posted.id)
   if (known) return { log, turn: asJson({ ...known, question: await store.readMessage(known.question) }) }
@@ -81,14 +81,14 @@ async function fitted(chat, snapshot, posted) {
   const remaining = history.slice(0, end)
   const isQuestion = turn.question.role === 'user'
   const fields = isQuestion ? await questionFields(chat, history, turn) : await continuationOf(chat, snapshot, remaining, turn)
-  return { ...turn, ...fields, after: isOldTurn(turn) ? undefined : predecessorOf(remaining, turn.question) }
+  return { ...turn, ...fields, after: predecessorOf(remaining, turn.question) }
 }
 
 async function questionFields({ generateMessageId }, history, turn) {
   const namesake = history[indexOf(history, turn.question.id)]
   if (namesake && namesake.role !== 'user') throw new BadTurn("a question must not have the id of another role's message")
   const drops = turn.drops ?? namesake?.id
-  if (!generateMessageId || isOldTurn(turn)) return { drops } // a page of version 0.6 knows only the id TURN-answer
+  if (!generateMessageId) return { drops }
   const messageId = await generateMessageId()
   const isNewId = typeof messageId === 'string' && messageId !== '' && indexOf([...history, turn.question], messageId) < 0
   if (!isNewId) throw new TypeError(`generateMessageId must return a new string each time, got ${quoted(messageId)}`)
@@ -134,7 +134,6 @@ async function append(chat, logBefore, turn) {
 /** Returns a turn as the log holds it, and writes its large messages. */
 async function entryOf(store, log, turn) {
   const fits = (entry) => bytesOf(entry) <= ENTRY_BYTES_MAX
-  if (isOldTurn(turn) && fits(turn)) return turn // a page of version 0.6 can't read a stub's message
   const question = await writeVersion(store, log, turn.question)
   for (const inlineBytesMax of [undefined, CROWDED_INLINE_BYTES_MAX]) {
     const earlier = turn.earlier && (await mapBounded(turn.earlier, (message) => store.writeMessage(message, inlineBytesMax)))
