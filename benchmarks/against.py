@@ -1,6 +1,6 @@
 """`python -m benchmarks.against CHECKOUT [LOAD ...]`: is this tree faster or slower than another checkout of Riverbus?
 
-Both need the optimised crate: run `make optimised` in each, or `make setup` up to version 0.3. Their servers take short
+Both need the optimised crate: run `make optimised` in each. Their servers take short
 turns under the same load, in the order A B B A. So both see the same good and bad seconds of a shared machine. A
 process keeps the luck of its memory and its files, so the servers are started several times. A line gives the two
 medians, the median and the middle half of the pairs' ratios, and their median after each start. Above 1, this tree is
@@ -174,7 +174,7 @@ LOADS: dict[Start, dict[str, Load]] = {  # by the servers that they need
     partial(riverbus_cluster, shards=8): {"spread-8": _spread},
     partial(riverbus_cluster, shards=64): {"spread-64": _spread},
     _nodes_with_own_ports: {"post": _post},
-    # All of these run without a lease, which an older checkout does not know.
+    # All of these run without a lease.
     zones.three_zones: {f"zones-{name}": partial(_in_zones, case=case) for name, case in zones.CASES.items()},
     partial(riverbus_node, ""): {
         "one-latency": partial(_deliver, rate=10_000),
@@ -241,7 +241,7 @@ def main() -> None:
     parser.add_argument("--unfinalized", action="store_true", help="run this tree at the level of the other")
     options = parser.parse_intermixed_args()
     if not Checkout(options.checkout).is_built:
-        parser.error(f"{options.checkout} is not a built checkout: run `make optimised` there (0.3: `make setup`)")
+        parser.error(f"{options.checkout} is not a built checkout: run `make optimised` there")
     if options.starts < 1 or options.pairs < 2 or not set(options.loads) <= set(known):
         parser.error(f"it takes a start and two pairs or more, of these loads: {', '.join(known)}")
     if not all("=" in variable for variable in options.set):

@@ -1,4 +1,4 @@
-"""Ordinary scripts run as they did with 0.6. A copy refuses only what it is told to, and to empty its target."""
+"""Ordinary scripts run with few permissions. A copy refuses only what it is told to, and to empty its target."""
 
 import asyncio
 import json
@@ -12,7 +12,7 @@ from tests.copying.test_command import copy as command
 pytestmark = pytest.mark.needs("redis-server")
 FINAL = ("--replace", "--delete")
 JOBS = [f"job:{number}" for number in range(100)]
-RULES_OF_0_6 = {
+RULES = {
     "source": "~* +@read +@connection +info +function|list",
     "target": "~* +@read +@connection +info +function +@write +@transaction +time",
 }
@@ -37,13 +37,13 @@ async def add_jobs(side):
 
 
 async def as_mover(side, role):
-    await side(f"ACL SETUSER mover on >word {RULES_OF_0_6[role]}")
+    await side(f"ACL SETUSER mover on >word {RULES[role]}")
     return side.url.replace("//", "//mover:word@")
 
 
 @pytest.mark.parametrize("is_way_back", [False, True], ids=["to Riverbus", "to Redis"])
 @pytest.mark.parametrize("script", SCRIPTS)
-async def test_a_script_of_0_6_runs_and_is_undone_with_the_permissions_of_0_6(old, new, tmp_path, script, is_way_back):
+async def test_a_script_runs_and_is_undone_with_few_permissions(old, new, tmp_path, script, is_way_back):
     source, target = (new, old) if is_way_back else (old, new)
     urls = await as_mover(source, "source"), await as_mover(target, "target")
     first, at_source, at_target = SCRIPTS[script]

@@ -28,16 +28,14 @@ async def test_a_default_redis_gets_no_remark_even_after_a_copy(start_redis, new
         await copy(old, new)
 
 
-async def test_many_kinds_of_commands_are_checked_in_pieces_that_0_6_takes(old, new, monkeypatch):
+async def test_many_kinds_of_commands_are_checked_at_once(old, new):
     groups = {b"@string", b"@hash", b"@set", b"@list", b"@sortedset"}
     rows = [row for row in await old("COMMAND") if groups & set(row[6]) and b"@blocking" not in row[6]]
     await asyncio.gather(*(old("", name, *[1] * (abs(arity) - 1)) for name, arity, *_ in rows), return_exceptions=True)
     await old("GEOADD shops 1 1 a")
     await old("SCRIPT DEBUG NO")
-    asked = after(monkeypatch, b"COMMAND", None, 0)
     report = await copy(old, new, is_dry=True)
     assert {"GEOADD", "SCRIPT DEBUG"} <= set(report.missing_commands)
-    assert max(len(words[2:]) for [words] in asked) == 64
 
 
 async def test_a_command_that_is_listed_but_always_refused_counts_as_missing(old, new):

@@ -12,7 +12,7 @@ _INTRODUCTION = """\
 
 When Riverbus rejects a request or a connection on the web port (`http.listen`), it sends an error code along with the
 error message. Match on the code in your programs, because codes are stable while messages may change. Later releases
-may add new codes. Nodes, workers and edges that run Riverbus 0.5 send no codes.
+may add new codes.
 
 | kind of rejection | where to find the code |
 |---|---|

@@ -29,7 +29,7 @@ _HEAD = """# Python API
 This page lists the public classes and functions of the `riverbus` package. For an introduction with examples, see
 [the Python client](../use/python-client.md) and [framework integrations](../use/frameworks.md)."""
 _WIDTH = 100
-# Only the library uses these. They keep their names, because releases had them.
+# Only the library uses these.
 INTERNALS = {
     "ClusterDialer",
     *("EmbeddedCluster.loop", "EmbeddedCluster.running"),

@@ -65,7 +65,7 @@ class Repeats:
 
 
 def _as_length(append: LogRecord) -> LogRecord:
-    length = append.details.get("length", "more")  # a node of an earlier release does not say
+    length = append.details["length"]
     return replace(append, text=f"stream {append.stream} has {length} message{'s' * (length != 1)}", details={})
 
 

@@ -11,7 +11,6 @@ import typer
 from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster
 from riverbus.cli.apps import path_of
-from riverbus.client.values import Refused
 from riverbus.runtime.admin.answers import AppAnswer
 
 if TYPE_CHECKING:
@@ -53,12 +52,7 @@ class Naming:
         """Asks a node for the app's prefixes, by BUS.APP. Ends the command if there is no such app."""
         if self.app is None:
             return
-        try:
-            found = await bus.execute("BUS.APP", self.app, is_read=True)
-        except Refused as error:
-            if "unknown command" in error.reason:
-                output.fail("--app needs a node of Riverbus 0.4 or newer: write the app's prefix before the name")
-            raise
+        found = await bus.execute("BUS.APP", self.app, is_read=True)
         if found is None:
             output.fail(f"there is no app {self.app}: see `riverbus app list`")
         self._prefix = found[b"prefix"].decode()

@@ -136,7 +136,7 @@ def run(
     _report(cluster, begun_ms=stored.backup.begun_ms)
     stored.warnings += settings.other_doubts
     inventory = inventory_of(settings, stored.good_count, stored.unencrypted_count, stored.warnings)
-    _report(cluster, inventory=msgspec.to_builtins(inventory))  # apart, since a node of 0.6 refuses this field
+    _report(cluster, inventory=msgspec.to_builtins(inventory))  # a node accepts one field per request
     seconds = time.monotonic() - begun_at
     for warning in stored.warnings:
         output.complain(warning)
@@ -149,7 +149,7 @@ def run(
 
 
 def _report(cluster: Cluster, **result: object) -> None:
-    """Reports the result to a node, for `doctor`. A refusal is ignored, since older nodes lack the route."""
+    """Reports the result to a node, for `doctor`. A refusal is ignored, because it does not affect the backup."""
     cluster.first_answer("POST", "/backup/result", object, result)
 
 

@@ -258,7 +258,7 @@ def configurations(facts: Facts) -> Iterator[Fields]:
 def unfinalized(facts: Facts) -> Iterator[Fields]:
     """Yields the features that wait for the end of an upgrade, from its first node on.
 
-    Nodes warn only after a week, because a warning fires an alert. That is all that those of 0.4 report.
+    Nodes warn only after a week, because a warning fires an alert.
     """
     features = max((machine.waits_for_finalize for machine in facts.machines.values()), key=len, default=[])
     if features or UPGRADE in _warnings(facts):

@@ -9,7 +9,6 @@ from riverbus.copying.server import Server
 
 Calls = dict[str, int]  # by `command` or `command|subcommand`
 _FLAGS = 2  # their index in a row of COMMAND INFO
-_NAMES_AT_ONCE = 64  # Riverbus 0.6 takes no more
 
 
 async def count_calls(server: Server) -> Calls | None:
@@ -44,14 +43,12 @@ async def with_flag(server: Server, names: Iterable[str], flag: bytes) -> list[s
 async def known_commands(server: Server, names: Iterable[str]) -> dict[str, Collection[bytes]] | None:
     """Returns those of the commands that the server has, in the order of their names, each with its flags."""
     asked = sorted(names)
-    known: dict[str, Collection[bytes]] = {}
-    for at in range(0, len(asked), _NAMES_AT_ONCE):
-        some = asked[at : at + _NAMES_AT_ONCE]
-        rows = await server.maybe(b"COMMAND", b"INFO", *map(str.encode, some))
-        if rows is None or len(rows) != len(some):
-            return None
-        known |= {name: row[_FLAGS] for name, row in zip(some, rows, strict=True) if row}
-    return known
+    if not asked:  # without names, COMMAND INFO lists all commands
+        return {}
+    rows = await server.maybe(b"COMMAND", b"INFO", *map(str.encode, asked))
+    if rows is None or len(rows) != len(asked):
+        return None
+    return {name: row[_FLAGS] for name, row in zip(asked, rows, strict=True) if row}
 
 
 def shown(name: str) -> str:

@@ -105,8 +105,6 @@ class Copier:
             report.warnings.append(
                 f"clients are still blocked at the source, such as workers waiting for jobs: {blocked:,}"
             )
-        if self._eviction.is_on and not self._eviction.is_known:
-            report.skip("which keys the target may evict", "Riverbus shows that from 0.7 on")
         for number, count in sorted(self._unseen.items()):
             is_copied_whole = number in self._databases and plan.pattern == b"*"
             if count > 0 and not is_copied_whole:

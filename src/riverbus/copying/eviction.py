@@ -17,7 +17,6 @@ class Eviction:
         self._server = server
         self.policy = facts.get("eviction_policy") or facts.get("maxmemory_policy", "noeviction")
         self.is_on = self.policy != "noeviction" and facts.get("maxmemory") != "0"
-        self.is_known = "eviction_patterns" in facts or not server.is_riverbus  # 0.6 does not show what it protects
         self._databases = [int(each) for each in facts.get("eviction_databases", "").split()]
         self._globs = [compile_glob(unquote_to_bytes(each)) for each in facts.get("eviction_patterns", "").split()]
 
@@ -28,7 +27,7 @@ class Eviction:
 
     def allows(self, key: Key) -> bool:
         """True if the server may evict such a key from the database that is selected."""
-        if not self.is_on or not self.is_known or key.type == STREAM:
+        if not self.is_on or key.type == STREAM:
             return False
         if self.policy.startswith("volatile-") and key.deadline is None:
             return False

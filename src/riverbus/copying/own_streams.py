@@ -54,7 +54,7 @@ def _has_state(state: dict[bytes, Any]) -> bool:
 
 
 def _may_be_own(key: Key, state: Any, app: Any) -> bool:
-    """A refusal, as by Riverbus 0.6, leaves it in doubt."""
+    """True if the stream may belong to an app or a conversation, which includes a stream whose state was refused."""
     if app is not None or not isinstance(state, dict):
         return True
     may_be_of_library = key.deadline is not None and _OF_CONVERSATION.search(key.name) is not None

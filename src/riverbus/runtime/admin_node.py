@@ -118,7 +118,7 @@ class AdminNode(Driver, Service):
         schedule.configure(self.config.backup)
 
     async def _backup_standings(self) -> dict[int, Standing]:
-        """Asks the other nodes for the report `backup`. Those of earlier releases have none."""
+        """Asks the other nodes for the report `backup`."""
         if (engine := self.engine) is None:  # it has failed, and the node is about to close
             return {}
         reports: list[NodeReport] = await self.turn.call(engine.registry.ask_all, "backup", {})

@@ -15,7 +15,6 @@ from riverbus.runtime.admin import debug_words
     [
         ({"error_code": "app_disabled"}, " (app_disabled)", Cause.APP_DISABLED.advice),
         ({"error_code": "of_a_later_release"}, " (of_a_later_release)", ""),
-        ({}, "", ""),  # as a process of 0.5 records it
     ],
 )
 def test_advice_is_chosen_by_a_refusals_code_and_not_by_its_words(more, ending, advice):

@@ -1,6 +1,6 @@
 {{/* The settings of nodes and edges, as lists of environment variables. */}}
 
-{{/* [::] takes IPv4 too. It is not the default, because in an image of 0.4 it does not. */}}
+{{/* [::] accepts IPv4 too, but needs a host with IPv6. */}}
 {{- define "riverbus.listenHost" -}}
 {{- $hasIPv6 := has "IPv6" (.Values.ipFamilies | default list) }}
 {{- $isDualStack := hasSuffix "DualStack" (.Values.ipFamilyPolicy | default "") }}

@@ -4,7 +4,7 @@ import { h } from './dom.js'
 import { many } from './figures.js'
 import { fact } from './stored.js'
 
-/** What the nodes' statuses say of the cache. Earlier releases say nothing. */
+/** What the nodes' statuses say of the cache. */
 const cachesOf = (status) => Object.values(status.nodes).flatMap((node) => node.cache ?? [])
 
 export const evicts = (status) => cachesOf(status).some((each) => each.policy !== 'noeviction')

@@ -6,7 +6,6 @@
  * If the conversation has a `load` function, the posted messages are always ignored.
  */
 
-import { isDeepStrictEqual } from 'node:util'
 import { digestOf } from '../ai-digest.js'
 import { canonicalJson } from '../ai-messages.js'
 import { counterpartsOf } from './continuation.js'

@@ -130,7 +130,7 @@ def _member(record: Record, app: App) -> Words:
 
 def _refusal(record: Record, app: App) -> Words:
     details, channel = record.details, record.subject.channel
-    error_code = details.get("error_code", "")  # a process of 0.5 gives none, and a later one may know more
+    error_code = details["error_code"]  # a process of a later release may know more codes
     cause = CAUSES.get(error_code)
     advice = "" if cause is None else cause.advice
     what = _REFUSED.get(record.what, record.what) + (f" to {channel}" if channel else "")
