@@ -123,7 +123,7 @@ async def test_events_of_providers_are_what_they_sent(bus, provider):
         chunks = list(client.chat.completions.create(model="m", messages=[], stream=True))
     arrived = await piped(bus, [*chunks, RawContentBlockStartEvent.construct(**start)])
     assert without_nulls(arrived) == without_nulls([text("a"), CALL, start])
-    assert arrived[1]["choices"][0]["delta"]["content"] is None, "as programs of 0.5 expect"
+    assert arrived[1]["choices"][0]["delta"]["content"] is None
 
 
 @pytest.mark.parametrize("base", [pydantic.BaseModel, openai.BaseModel])

@@ -6,6 +6,7 @@ import msgspec
 
 from riverbus.console.facts import Facts, Held, Machine, RecentActivity
 from riverbus.core.local.groups import GroupReport
+from riverbus.core.model.rules import ChannelRule
 from riverbus.core.sessions.clients import Busiest, BusyChannel, ClientReport, GapReport, Lateness
 
 change = msgspec.structs.replace
@@ -44,5 +45,5 @@ HEALTHY = Facts(
     busiest={"1": Busiest(1000, 10**6, [BusyChannel("a", 900, 9 * 10**5)], [], [])},
     late={"2": [LATE]},
     groups=[GROUP],
-    gaps=[GapReport(7200, "a", 400, "somebody")],
+    gaps=[GapReport(7200, "a", 400, "somebody", ChannelRule())],
 )

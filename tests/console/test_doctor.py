@@ -124,7 +124,10 @@ PLANTED = {
     ),
     "gateway_behind": (with_node("1", gateways=[GatewayStatus("paris", behind_s=8.0)]), "edge paris of node 1 is 8 s"),
     "late_subscriber": (late(100, 40), "worker at 10.0.0.9:1 on node 2 is 100 s behind in a"),
-    "short_history": (change(HEALTHY, gaps=[GapReport(60, "a", 400.2, "x")]), "no longer in its history"),
+    "short_history": (
+        change(HEALTHY, gaps=[GapReport(60, "a", 400.2, "x", ChannelRule())]),
+        "no longer in its history",
+    ),
     "rule_misses_app": (with_node("1", warnings={APP_RULE: "it misses 1:a: add a copy"}), "it misses 1:a"),
     "unserved_apps": (with_node("1", warnings={UNSERVED_APPS: "app 1 collides: give it another id"}), "app 1 collides"),
     "failing_jwks": (with_node("1", warnings={FAILING_JWKS: "no keys for app 1: check it"}), "no keys for app 1"),
@@ -348,7 +351,7 @@ def test_who_loses_messages_already_is_named() -> None:
 
 
 def test_a_name_with_braces_is_only_a_name() -> None:
-    facts = change(HEALTHY, gaps=[GapReport(60, "{node}", 400, "{0}")])
+    facts = change(HEALTHY, gaps=[GapReport(60, "{node}", 400, "{0}", ChannelRule())])
     assert "{node}" in examine(facts)[0].what
 
 

@@ -26,7 +26,7 @@ BROWSER = """
 const output = { append: console.log }, plainFetch = fetch;
 globalThis.fetch = (url, options) => (url === "/token" ? new Response("TOKEN") : plainFetch(url, options));
 """
-# The transport of Durable Streams, which the guide of 0.5 showed, and its route. They are joined without a web server.
+# The transport of Durable Streams, and its route. They are joined without a web server.
 CHAT = """
 import { toDurableStreamResponse } from "@durable-streams/aisdk-transport";
 

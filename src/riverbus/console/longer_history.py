@@ -21,11 +21,7 @@ _UNLESS = "unless a client trimmed or erased the messages, or a warning reports 
 
 
 def cure_of(gap: GapReport) -> str:
-    if (rule := gap.rule) is None:
-        return (
-            f"{_UNLESS}, raise the retention limits in the channel's rule (BUS.RULE LIST) while keeping its other "
-            "fields"
-        )
+    rule = gap.rule
     if gap.needed_s * 1000 > rule.age_ms:
         raised, longer = "age", replace(rule, age_ms=ceil(gap.needed_s) * 1000)
     else:

@@ -985,6 +985,12 @@ class Cause(Enum):
         "{problem}",
         "Correct the request's Stream-Writer, `Writer-*` or `Producer-*` headers.",
     )
+    WRITER_NEEDS_UPGRADE = (
+        501,
+        0,
+        "{problem}",
+        "Only Riverbus 0.6 sends this error. Finalize the upgrade to that release.",
+    )
     WRITER_OVER_LIMIT = 413, 0, "{problem}", "Use fewer or shorter steps, or spread the streams across more clients."
     WRITER_STEP_EXISTS = 409, 0, "{problem}", "Give each step of an answer a unique name."
     BATCH_READ_INVALID = (

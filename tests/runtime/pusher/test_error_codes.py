@@ -16,6 +16,7 @@ from tests.runtime.streams.streaming import APP, URL, streaming
 
 ROOT = Path(__file__).parents[3]
 SOURCE = ROOT / "src/riverbus"
+RETIRED = {Cause.WRITER_NEEDS_UPGRADE}  # only earlier releases send these, and their codes stay reserved
 
 
 @pytest.fixture(scope="module")
@@ -34,7 +35,7 @@ def row_of(node):
 
 
 def test_no_row_is_unused_or_without_advice(nodes):
-    assert not set(Cause) - set(map(row_of, nodes))
+    assert set(Cause) - set(map(row_of, nodes)) == RETIRED
     assert all(cause.advice and (cause.status or cause.socket_code) for cause in Cause)
 
 

@@ -105,7 +105,7 @@ class GapReport(msgspec.Struct, frozen=True):
     channel: str
     needed_s: float  # with so long a history it would have missed nothing
     client: str
-    rule: ChannelRule | None = None  # the one that holds for the channel now. None: the node is of an older release
+    rule: ChannelRule  # the one that holds for the channel now
     rule_source: str = ""
 
 
