@@ -317,7 +317,8 @@ def test_no_cure_removes_data_or_sets_a_rule_without_knowing_the_present_one(nam
     removing = (
         r"BUS.RULE (SET|DEL)|ERASE|XTRIM|\bDEL\b|DESTROY|FLUSH|KILL|keep less|\btrim\b|(^|, )lower limits.retained"
     )
-    assert not re.search(removing, finding.cure)
+    known = ["BUS.RULE SET"] if name == "short_history" else []  # test_longer_history.py checks that it keeps the rest
+    assert [found[0] for found in re.finditer(removing, finding.cure)] == known
     assert "delete" not in finding.cure.replace("delete what you no longer need", "")
 
 
