@@ -131,7 +131,7 @@ def test_a_relay_waits_for_the_bus_publishes_and_ends_at_sigterm(tmp_path, datab
     words = "outbox", "--url", url, "--app", "7", database
     execute(database, SEND)
     with started(*words) as relay, started(*words) as impatient:
-        assert "of-the-bus" not in log_until(impatient, "the bus request failed")
+        assert "of-the-bus" not in log_until(impatient, "because of a bus error")
         assert stop(impatient) == 0
         assert b"Traceback" not in impatient.stdout.read()
         with serving(tmp_path / "data", config, ports=ports), redis.Redis.from_url(url) as client:
