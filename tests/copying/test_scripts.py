@@ -82,7 +82,10 @@ async def test_only_deleting_from_a_completely_empty_source_needs_force(old, new
     assert "Both sides are equal" in await command(new.url, old.url, *FINAL)  # nothing would be lost
     await add_jobs(old)
     said = await command(new.url, old.url, *FINAL, code=1)
-    assert all(words in said for words in ("101 would be deleted", "is empty", "Nothing was changed", "--force"))
+    assert all(
+        words in said
+        for words in ("101 of the target's keys would be deleted", "is empty", "Nothing was changed", "--force")
+    )
     assert "would refuse to run" in await command(new.url, old.url, "--delete-all", "--dry-run", code=1)
     assert (await old("DBSIZE"), undo_directory.exists()) == (101, False)
     assert "101 deleted" in await command(new.url, old.url, "--delete", "--force")

@@ -174,7 +174,7 @@ def test_a_refused_row_is_kept_and_reported_and_can_be_sent_again(database, sql,
     assert published(bus)[:3] == [1, 3, "reset"]
     [kept] = database.refused(10)
     assert (kept.id, "1000" in kept.reason) == (2, True)
-    assert "row 2 for 'orders' is kept" in caplog.text
+    assert "row 2 for 'orders' was rejected, and is kept" in caplog.text
     assert bus.execute("BUS.OUTBOX", "LIST")[0][b"refused"] == 1
 
     assert [database.retry_refused(), database.retry_refused()] == [1, 0]
