@@ -73,6 +73,7 @@ CLOCK_STEPS = 15  # the log's time follows a correction of the majority's clocks
 SIGNED_IDS = 15  # resuming a private channel needs a signed ID, or an admission in the log
 HOOK_TAGS = 15  # a webhook event has the tag of its log entry, which makes its ID unique among all clusters
 INFO_CHANGES = 15  # replacing a presence member's info is no departure, and queues no webhook events
+FOLLOWER_READS = 15  # a follower's request for a read index states its term, and counts toward the quorum
 
 # The same for operators. `riverbus upgrade`, doctor and the console show these, and upgrading.md has a row for each.
 NEW_FEATURES: tuple[tuple[int, str], ...] = (
@@ -84,4 +85,5 @@ NEW_FEATURES: tuple[tuple[int, str], ...] = (
     (SIGNED_IDS, "protection of the history of private channels"),
     (HOOK_TAGS, "webhook IDs that are never reused"),
     (INFO_CHANGES, "changes of user_info without webhook events"),
+    (FOLLOWER_READS, "faster reads at followers"),
 )

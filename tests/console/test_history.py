@@ -81,7 +81,9 @@ def test_a_path_finds_values_in_json_and_in_fields(node: FakeNode, text: str, fo
     ],
 )
 def test_a_search_finds_the_text_as_a_person_reads_it(node, text, body):
-    node.connect().do(publish(b"c", body.encode(), b'{"name":"garcia","order":123}', b"\xff\\" * 9 + b"\\" * 9 + b"u0041"))
+    node.connect().do(
+        publish(b"c", body.encode(), b'{"name":"garcia","order":123}', b"\xff\\" * 9 + b"\\" * 9 + b"u0041")
+    )
     assert texts(told(node, "history", channel="c", text=text)) == [body]
 
 

@@ -1,4 +1,4 @@
-"""The entries that level 15 adds to `story.py`.
+"""The entries and frames that level 15 adds to `story.py`.
 
 After a change, delete `level-15/` and run `python -m tests.golden.record level-15`. Once this level is released, never
 change them: its stored set was made of them.
@@ -24,6 +24,7 @@ from riverbus.commands import (
 )
 from riverbus.commands.fields import encode_fields
 from riverbus.messages import ID_MIN, PUBLISH, MessageId
+from riverbus.messages.peer import ReadRequest
 
 DATE_MS = 4_000_000_000_000
 BACK_MS = 3_600_000
@@ -62,4 +63,5 @@ _ADMISSIONS = (
     WebClientAdmitted(b"1:admitted", b"15.0", b"\x90"),  # of another connection, so it does nothing
     WebClientLeft(b"1:admitted", b"15.1"),
 )
+FRAMES_OF_15 = (ReadRequest(1, 5, bytes(range(8)), may_use_lease=True),)
 ENTRIES_OF_15 = (LevelSet(15), *_RULES, *_APART, *_IN_PIECES, *_ADMISSIONS, *_CLOCKS)

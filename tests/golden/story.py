@@ -162,7 +162,7 @@ from tests.golden.level_11 import ENTRIES_OF_11
 from tests.golden.level_12 import entries_of_12
 from tests.golden.level_13 import FRAMES_OF_13, entries_of_13
 from tests.golden.level_14 import FRAMES_OF_14, entries_of_14
-from tests.golden.level_15 import ENTRIES_OF_15
+from tests.golden.level_15 import ENTRIES_OF_15, FRAMES_OF_15
 from tests.golden.listings import LISTINGS
 from tests.golden.revocations import REVOCATIONS, WITHDRAWALS
 
@@ -418,4 +418,5 @@ FRAMES: tuple[Frame, ...] = (
     StateCopy(1, 100),
     *FRAMES_OF_13,
     *FRAMES_OF_14,
+    *FRAMES_OF_15,
 )

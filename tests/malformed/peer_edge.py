@@ -33,6 +33,7 @@ from riverbus.messages.peer import (
     Proposed,
     RaftMessage,
     ReadIndexAnswer,
+    ReadRequest,
     Recall,
     Recalled,
     Received,
@@ -273,7 +274,7 @@ MESSAGES: tuple[Frame, ...] = (
     Ask(5, b"question"), Answer(5, b"answer" * 20), SnapshotStatus(2, True), Health(False), Ping(123456), Pong(5),
     Received(1, 7, 90), Held(1, 7, 80), Recall(3), Recalled(1, 7, 95),
     AskPromise(1, 7, 500), Promised(1, 7, 500), ReleasePromise(1, 7, 500),
-    AskReadIndex(1, bytes(8)), ReadIndexAnswer(1, 7, bytes(8), 90), FlushTime(200),
+    ReadRequest(1, 7, bytes(8), False), AskReadIndex(1, bytes(8)), ReadIndexAnswer(1, 7, bytes(8), 90), FlushTime(200),
     KeysRead(b"\x92\x91\xc4\x01a\x91\xc4\x01b"),
     WatchCounts(2), SubscriberCounts(1, 5, 0, b"\x90"),
 )  # fmt: skip

@@ -4,8 +4,9 @@ from math import inf
 from unittest.mock import patch
 
 from riverbus import limits
-from riverbus.core.consensus import read_lease
+from riverbus.core.consensus import read_indexes
 from riverbus.core.consensus.barriers import Barriers
+from riverbus.core.consensus.read_indexes import ReadIndexes
 from riverbus.core.consensus.read_lease import ReadLease
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.consensus.vote_promise import VotePromise
@@ -107,17 +108,17 @@ def lease_counts_former_voters():
 
 
 def read_skips_announced_entries():
-    return patch.object(read_lease, "_SELF_COMMIT_VOTERS_MAX", 0)
+    return patch.object(read_indexes, "_SELF_COMMIT_VOTERS_MAX", 0)
 
 
 def leader_reads_before_its_first_commit():
-    maybe_index = ReadLease.maybe_index
+    maybe_index = ReadIndexes._maybe_index
 
-    def hasty(lease):
-        with patch.object(lease._replica, "has_committed_in_term", True):
-            return maybe_index(lease)
+    def hasty(indexes):
+        with patch.object(indexes._replica, "has_committed_in_term", True):
+            return maybe_index(indexes)
 
-    return patch.object(ReadLease, "maybe_index", hasty)
+    return patch.object(ReadIndexes, "_maybe_index", hasty)
 
 
 def read_keeps_a_lost_index():

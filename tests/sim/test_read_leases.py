@@ -3,13 +3,13 @@
 import pytest
 
 from riverbus import limits
-from riverbus.messages.peer import AskPromise, AskReadIndex, Promised, RaftMessage, ReadIndexAnswer, ReleasePromise
+from riverbus.messages.peer import AskPromise, Promised, RaftMessage, ReadIndexAnswer, ReadRequest, ReleasePromise
 from riverbus.sim.backups import save
 from tests.sim.read_lease_mutants import DIRECTED_LEASE_MUTANTS
 from tests.sim.read_lease_stories import ROUND_TRIP_S, ask, begin, close_links, shard_at, take_lease
 from tests.sim.stories import Stage
 
-OF_LEASES = {AskPromise, Promised, ReleasePromise, AskReadIndex, ReadIndexAnswer}
+OF_LEASES = {AskPromise, Promised, ReleasePromise, ReadRequest, ReadIndexAnswer}
 
 
 @pytest.fixture
@@ -46,8 +46,12 @@ def test_steady_reads_keep_the_lease_and_an_idle_cluster_sends_nothing_for_it(st
     assert kinds.isdisjoint(OF_LEASES)
 
 
-def test_a_follower_needs_one_round_trip(stage):
-    take_lease(stage)
+@pytest.mark.parametrize(("nodes", "has_lease"), [(3, False), (5, True)])
+def test_a_follower_needs_one_round_trip(nodes, has_lease):
+    stage = Stage()
+    begin(stage, f"nodes={nodes}")
+    if has_lease:
+        take_lease(stage)
     stage.world.network.is_dropped = lambda _, message: type(message) is RaftMessage
     outcomes = ask(stage.followers[0])
     stage.play(f"wait {ROUND_TRIP_S}")

@@ -4,6 +4,7 @@ import pytest
 
 from tests.sim import script_stories
 from tests.sim.collection_mutants import DIRECTED_POP_MUTANTS
+from tests.sim.follower_read_mutants import FOLLOWER_READ_MUTANTS
 from tests.sim.member_mutants import DIRECTED_MEMBER_MUTANTS
 from tests.sim.read_lease_mutants import DIRECTED_LEASE_MUTANTS
 from tests.sim.regression_mutants import REGRESSION_MUTANTS
@@ -13,7 +14,7 @@ from tests.sim.transaction_mutants import DIRECTED_MUTANTS
 from tests.sim.work_mutants import WORK_MUTANTS
 
 STORY_OF = SCRIPT_MUTANTS | DIRECTED_MUTANTS | WORK_MUTANTS | DIRECTED_MEMBER_MUTANTS | REGRESSION_MUTANTS
-STORY_OF |= DIRECTED_POP_MUTANTS | DIRECTED_LEASE_MUTANTS
+STORY_OF |= DIRECTED_POP_MUTANTS | DIRECTED_LEASE_MUTANTS | FOLLOWER_READ_MUTANTS
 STORIES = [
     *dict.fromkeys(STORY_OF.values()),
     script_stories.a_lone_node_was_screening_an_empty_entry,

@@ -295,7 +295,7 @@ class Engine(CoreBase):
             return
         for number, index in self.replicas.groups.persisted(self.batches.completed):
             self.registry.journal.on_disk(number, index)
-            self.shards[number].lease.stored_index = index
+            self.shards[number].read_indexes.stored_index = index
         if self.members.peers:
             self.replicas.send_persisted()
         self.replicas.advance()

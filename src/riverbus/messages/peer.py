@@ -168,15 +168,24 @@ class ReleasePromise(NamedTuple):
     asked_us: int
 
 
+class ReadRequest(NamedTuple):
+    """A follower asks the leader of its current term for a read index. `context` has 8 bytes."""
+
+    shard: int
+    term: int
+    context: bytes
+    may_use_lease: bool
+
+
 class AskReadIndex(NamedTuple):
-    """A follower asks for a read index, which the leader may take from its lease. `context` has 8 bytes."""
+    """Replaces `ReadRequest` at level 14. It states no term, and always allows the lease."""
 
     shard: int
     context: bytes
 
 
 class ReadIndexAnswer(NamedTuple):
-    """Answers `AskReadIndex`. The entry may not be committed yet."""
+    """Answers `ReadRequest`. The entry may not be committed yet."""
 
     shard: int
     term: int
@@ -233,6 +242,7 @@ PeerMessage: TypeAlias = (
     | AskPromise
     | Promised
     | ReleasePromise
+    | ReadRequest
     | AskReadIndex
     | ReadIndexAnswer
     | WatchCounts

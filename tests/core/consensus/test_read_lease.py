@@ -10,8 +10,9 @@ from riverbus.core.consensus.members import Electorate
 from riverbus.core.consensus.read_indexes import ReadIndexes
 from riverbus.core.consensus.read_lease import ReadLease
 from riverbus.core.model.counters import Counters
+from riverbus.features import FOLLOWER_READS
 from riverbus.limits import CLOCK_DRIFT_MAX, PROMISE_S, READ_LEASE_RENEW_S, READ_LEASE_S
-from riverbus.messages.peer import AskPromise, AskReadIndex, Promised, ReadIndexAnswer
+from riverbus.messages.peer import AskPromise, AskReadIndex, Promised, ReadIndexAnswer, ReadRequest
 
 TERM, APPLIED, COMMIT = 7, 8, 10
 STEP_S = 0.001
@@ -30,6 +31,7 @@ class Leader:
 
     def __init__(self, size=3, now=100.0):
         self.now = now
+        self.machine = SimpleNamespace(level=FOLLOWER_READS)
         self.sent = []
         self.electorate = Electorate((tuple(range(1, size + 1)),))
         self.raft = Mock(hard_state=lambda: (self.raft_term, 1, COMMIT, COMMIT + 5, 0))
@@ -69,9 +71,9 @@ def test_a_lease_counts_from_the_request_and_not_from_the_answer():
     promised = leader.ask()
     leader.now += READ_LEASE_S - STEP_S
     leader.lease.on_promised(2, promised)
-    assert leader.lease.maybe_index() == COMMIT
+    assert leader.indexes._maybe_leased_index() == COMMIT
     leader.now += 2 * STEP_S
-    assert leader.lease.maybe_index() is None
+    assert leader.indexes._maybe_leased_index() is None
 
 
 def test_a_lease_counts_from_the_answered_request_and_not_from_a_later_request():
@@ -140,7 +142,7 @@ def test_a_promise_for_a_request_that_was_never_sent_is_rejected():
 def test_a_lease_gives_no_index_without_a_commit_in_the_current_term(name, value):
     leader = Leader().take_lease()
     setattr(leader, name, value)
-    assert leader.lease.maybe_index() is None
+    assert leader.indexes._maybe_leased_index() is None
 
 
 @pytest.mark.parametrize(
@@ -149,8 +151,8 @@ def test_a_lease_gives_no_index_without_a_commit_in_the_current_term(name, value
 )
 def test_a_leased_index_covers_every_entry_that_any_node_may_have_committed(size, stored, index):
     leader = Leader(size).take_lease()
-    leader.lease.stored_index = stored
-    assert leader.lease.maybe_index() == index
+    leader.indexes.stored_index = stored
+    assert leader.indexes._maybe_leased_index() == index
 
 
 def test_a_leader_ends_its_lease_before_it_releases_the_voters():
@@ -189,13 +191,13 @@ def test_a_change_of_role_or_term_ends_the_lease():
 def test_a_leader_that_an_unprocessed_message_has_deposed_answers_no_follower():
     leader = Leader().take_lease()
     leader.advance = lambda: setattr(leader, "is_leader", False)
-    leader.indexes.on_request(2, AskReadIndex(0, CONTEXT))
+    leader.indexes.on_request(2, ReadRequest(0, TERM, CONTEXT, True))
     assert leader.sent == []
 
 
 def test_without_a_lease_a_follower_receives_only_the_index_that_a_quorum_has_confirmed():
-    leader = Leader()
-    leader.indexes.on_request(2, AskReadIndex(0, CONTEXT))
+    leader = Leader(5)
+    leader.indexes.on_request(2, ReadRequest(0, TERM, CONTEXT, True))
     assert set(map(type, leader.sent)) == {AskPromise}
     leader.indexes.on_round(*leader.raft.read_index.call_args.args, COMMIT)
     assert leader.sent[-1] == ReadIndexAnswer(0, TERM, CONTEXT, COMMIT)
@@ -224,12 +226,12 @@ def test_a_follower_ignores_a_read_index_of_an_earlier_term():
 
 def test_a_read_asks_the_next_leader_again_if_its_index_is_not_committed():
     leader = Leader().take_lease()
-    leader.lease.stored_index = COMMIT + 1
+    leader.indexes.stored_index = COMMIT + 1
     leader.read()
     leader.is_leader, leader.leader = False, 2
     leader.indexes.on_leader()
     leader.indexes.barriers.ask_again(leader.now)
-    assert list(map(type, leader.sent)) == [AskReadIndex]
+    assert list(map(type, leader.sent)) == [ReadRequest]
 
 
 @pytest.mark.parametrize("turn", [[True], [True, False], [False, True]])
@@ -242,3 +244,50 @@ def test_a_turn_with_a_strict_read_does_not_use_the_lease(turn):
         leader.indexes.barriers.add(outcomes.append, leader.now, is_strict)
     leader.indexes.barriers.submit(leader.now)
     assert leader.read() == outcomes == []
+
+
+@pytest.mark.parametrize(
+    ("electorate", "term", "needs_round"),
+    [
+        (Electorate(((1, 2, 3),)), TERM, False),
+        (Electorate(((1, 2),)), TERM, False),
+        (Electorate(((1, 2, 4), (1, 2, 3))), TERM, False),
+        (Electorate(((1, 2, 3),)), TERM + 1, True),
+        (Electorate(((1, 2, 3, 4),)), TERM, True),
+        (Electorate(((1, 3, 4),), learners=(2,)), TERM, True),
+        (Electorate(((1, 2, 3), (1, 3, 4))), TERM, True),
+    ],
+)
+def test_a_request_needs_no_round_if_its_sender_completes_a_quorum_in_the_leaders_term(electorate, term, needs_round):
+    leader = Leader()
+    leader.electorate = electorate
+    leader.indexes.stored_index = COMMIT + 1
+    leader.indexes.on_request(2, ReadRequest(0, term, CONTEXT, False))
+    assert leader.raft.read_index.called == needs_round
+    assert leader.sent == ([] if needs_round else [ReadIndexAnswer(0, TERM, CONTEXT, COMMIT + 1)])
+
+
+def test_a_new_leader_answers_no_follower_before_its_first_commit():
+    leader = Leader()
+    leader.has_committed_in_term = False
+    leader.indexes.on_request(2, ReadRequest(0, TERM, CONTEXT, False))
+    assert leader.sent == []
+
+
+@pytest.mark.parametrize(("uses_leases", "is_strict"), [(True, True), (False, False)])
+def test_a_follower_can_forbid_the_use_of_the_lease(uses_leases, is_strict):
+    leader, follower = Leader(5).take_lease(), Leader(5)
+    follower.is_leader, follower.leader, follower.indexes.uses_leases = False, 2, uses_leases
+    follower.indexes.barriers.add(print, follower.now, is_strict)
+    follower.indexes.barriers.submit(follower.now)
+    leader.indexes.on_request(2, *follower.sent)
+    assert (leader.sent, leader.raft.read_index.called) == ([], True)
+
+
+@pytest.mark.parametrize(("uses_leases", "sent"), [(True, [AskReadIndex]), (False, [])])
+def test_a_follower_at_level_14_sends_only_what_a_leader_of_that_level_understands(uses_leases, sent):
+    follower = Leader()
+    follower.is_leader, follower.leader, follower.indexes.uses_leases = False, 2, uses_leases
+    follower.machine.level = FOLLOWER_READS - 1
+    follower.read()
+    assert (list(map(type, follower.sent)), follower.raft.read_index.called) == (sent, not uses_leases)

@@ -1,10 +1,14 @@
-"""Obtains read indexes for a shard's read barriers (barriers.py), from the leader's lease or from a Raft round.
+"""Obtains read indexes for a shard's read barriers (barriers.py).
 
-A follower with `node.lease_reads` enabled sends the leader an `AskReadIndex` message instead of Raft's own request,
-because the Rust extension would start a round of messages for Raft's request. If the leader has no lease, it starts
-that round on the follower's behalf, so the follower never has to ask twice.
+Before a leader names a read index, it must know that no successor had been elected when the read began. There are three
+ways to know that, and the leader uses the first that applies:
 
-A strict request always goes through Raft, and therefore makes no assumptions about clocks.
+1. The leader and the follower that asks are a quorum, and are in the same term (decision 66).
+2. The leader holds a lease (read_lease.py). Only this way depends on clocks, so a strict read never uses it.
+3. A quorum answers a round of heartbeats, which Raft sends.
+
+A follower sends the leader a `ReadRequest` instead of Raft's own request, for which Raft would always start a round. If
+a round is needed, the leader starts it on the follower's behalf, so the follower never has to ask twice.
 """
 
 from __future__ import annotations
@@ -19,9 +23,11 @@ from riverbus.core.consensus.read_lease import ReadLease
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.model.counters import Counters
 from riverbus.core.ports.interfaces import Links
-from riverbus.messages.peer import AskReadIndex, ReadIndexAnswer
+from riverbus.features import FOLLOWER_READS
+from riverbus.messages.peer import AskReadIndex, ReadIndexAnswer, ReadRequest
 
 _PEERS_CONTEXT = Struct("<8sQ")  # of a round for a follower: its own context, and its id
+_SELF_COMMIT_VOTERS_MAX = 3  # as in native/src/raft/self_commit.rs
 
 
 @dataclass(eq=False)
@@ -37,6 +43,7 @@ class ReadIndexes:
 
     def __post_init__(self) -> None:
         self.uses_leases = False  # node.lease_reads
+        self.stored_index = 0  # this node's disk has the log up to here
         applied_index = partial(getattr, self._replica, "applied_index")  # cheaper than a lambda
         self.barriers = Barriers(self._ask, applied_index, self._origin)
 
@@ -47,13 +54,16 @@ class ReadIndexes:
             return False
         return self._lease.is_held and not self._has_entries_in_memory()
 
-    def on_request(self, peer: int, request: AskReadIndex) -> None:
-        """Answers a follower from the lease, or begins a round for it. It asks again if this node does not lead."""
+    def on_request(self, peer: int, request: ReadRequest) -> None:
+        """Answers a follower, or begins a round for it. The follower asks again if this node does not lead."""
         replica = self._replica
         replica.advance()  # the messages before this one may have changed the role
         if not replica.is_leader:
             return
-        index = self._maybe_leased_index()
+        if request.term == replica.term and replica.electorate.is_majority((replica.node, peer)):
+            index = self._maybe_index()
+        else:
+            index = self._maybe_leased_index() if request.may_use_lease else None
         if index is None:
             replica.raft.read_index(_PEERS_CONTEXT.pack(request.context, peer))
             replica.advance()
@@ -81,11 +91,13 @@ class ReadIndexes:
 
     def _ask(self, context: bytes, is_strict: bool) -> None:
         replica = self._replica
-        if is_strict or not self.uses_leases or not replica.leader:
-            replica.raft.read_index(context)
-        elif not replica.is_leader:
+        may_use_lease = self.uses_leases and not is_strict
+        has_other_leader = replica.leader and not replica.is_leader
+        if has_other_leader and replica.machine.level >= FOLLOWER_READS:
+            self._links.send(replica.leader, ReadRequest(replica.shard, replica.term, context, may_use_lease))
+        elif has_other_leader and may_use_lease:
             self._links.send(replica.leader, AskReadIndex(replica.shard, context))
-        elif (index := self._maybe_leased_index()) is not None:
+        elif may_use_lease and replica.is_leader and (index := self._maybe_leased_index()) is not None:
             self.barriers.on_ready(context, index)
         else:
             replica.raft.read_index(context)
@@ -95,12 +107,24 @@ class ReadIndexes:
         if not self.uses_leases or self._replica.is_alone:
             return None
         self._lease.renew()
-        if self._has_entries_in_memory():
-            return None
-        index = self._lease.maybe_index()
+        index = self._maybe_index() if self._lease.is_held else None
         if index is not None:
             self._counters.lease_reads += 1
         return index
+
+    def _maybe_index(self) -> int | None:
+        """Returns an index that covers all that any node has committed, provided that this leader has no successor.
+
+        It includes the entries that followers may have committed by themselves (decision 29), so it may be uncommitted.
+        Returns None if the read needs a round.
+        """
+        replica = self._replica
+        term, _, commit, _, _ = replica.raft.hard_state()
+        knows_all_commits = replica.has_committed_in_term and term == replica.term
+        if not knows_all_commits or self._has_entries_in_memory():
+            return None
+        may_have_announced = len(replica.electorate.halves[0]) <= _SELF_COMMIT_VOTERS_MAX
+        return max(commit, self.stored_index) if may_have_announced else commit
 
     def _has_entries_in_memory(self) -> bool:
         """True if entries of durability `memory` may wait for delayed flushes, which only a round hurries."""

@@ -8,8 +8,7 @@ rules:
 2. The quorum is taken from the voters at the time of the read, and its promises must belong to the current term.
 3. The clock is read afresh for each read index, after the reads have arrived. The turn's cached time would be too old
    if the process had been frozen since the turn began.
-4. The read index covers the entries that followers may have committed by themselves (decision 29).
-5. In a leadership transfer, the leader gives up the lease before it releases the voters from their promises.
+4. In a leadership transfer, the leader gives up the lease before it releases the voters from their promises.
 
 Only reads renew the lease, so an idle shard sends no lease messages.
 """
@@ -28,7 +27,6 @@ from riverbus.core.ports.interfaces import Links
 from riverbus.messages.peer import AskPromise, Promised, ReleasePromise
 
 _US_PER_S = 1_000_000
-_SELF_COMMIT_VOTERS_MAX = 3  # as in native/src/raft/self_commit.rs
 
 
 @dataclass(eq=False)
@@ -40,7 +38,6 @@ class ReadLease:
     _clock: Callable[[], float]
 
     def __post_init__(self) -> None:
-        self.stored_index = 0  # this node's disk has the log up to here
         self._asked_us = 0  # when the last request was sent
         self._void_us = 0  # the answers to requests up to this one don't count
         self._renew_at = -inf
@@ -54,16 +51,6 @@ class ReadLease:
         if self._counted_for is not self._replica.electorate:
             self._count()
         return self._clock() < self._until
-
-    def maybe_index(self) -> int | None:
-        """Returns a read index for all reads that have arrived, or None without a lease. It may be uncommitted."""
-        replica = self._replica
-        term, _, commit, _, _ = replica.raft.hard_state()
-        knows_all_commits = replica.has_committed_in_term and term == replica.term
-        if not knows_all_commits or not self.is_held:
-            return None
-        may_have_announced = len(replica.electorate.halves[0]) <= _SELF_COMMIT_VOTERS_MAX
-        return max(commit, self.stored_index) if may_have_announced else commit
 
     def renew(self) -> None:
         """Asks the voters for new promises, unless it has done so lately."""

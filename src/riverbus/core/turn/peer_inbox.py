@@ -123,8 +123,10 @@ class PeerInbox:
             case kinds.Proposed(number, seq, index):
                 if not feed_of(seq):
                     self._shard(number).route.on_proposed(seq, index)
-            case kinds.AskReadIndex(number):
+            case kinds.ReadRequest(number):
                 self._shard(number).read_indexes.on_request(peer, message)
+            case kinds.AskReadIndex(number, context):
+                self._on_message(peer, kinds.ReadRequest(number, 0, context, may_use_lease=True))
             case kinds.ReadIndexAnswer(number):
                 self._shard(number).read_indexes.on_answer(message)
             case kinds.Rejected(number, seq, code, reason):

@@ -168,6 +168,10 @@ def _subscriber_counts(seq: int, piece: int, names: int, counts: bytes) -> messa
     return messages.SubscriberCounts(seq, piece, names, counts)
 
 
+def _read_request(shard: int, term: int, context: bytes, may_use_lease: int) -> messages.ReadRequest:
+    return messages.ReadRequest(shard, term, context, _flag(may_use_lease))
+
+
 def _refused(code: int, tail: bytes) -> Refused:
     _require(code in tuple(Refusal), f"there is no refusal {code}")
     return Refused(code, _text(tail))
@@ -247,6 +251,7 @@ _LAYOUTS = (
     _Layout(56, messages.ReadIndexAnswer, "HQ8sQ"),
     _Layout(57, messages.FlushTime, "Q"),
     _Layout(58, messages.KeysRead, "*"),
+    _Layout(59, messages.ReadRequest, "HQ8sB", _read_request),
     _Layout(64, control.BulkRequest, "HQ"),
     _Layout(65, control.BulkOffer, "Q16s"),
     _Layout(66, control.BulkMissing, "*", lambda tail: control.BulkMissing(_text(tail)), _pack_reason),
