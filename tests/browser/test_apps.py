@@ -1,6 +1,6 @@
 """Apps in the console, in a real browser: one is added, and Laravel Echo is debugged against three nodes and an edge.
 
-RIVERBUS_PICTURES=DIRECTORY keeps a picture of each view. docs/images has `app-log-light` and `app-setup-light`.
+TEST_PICTURES=DIRECTORY keeps a picture of each view. docs/images has `app-log-light` and `app-setup-light`.
 """
 
 from __future__ import annotations

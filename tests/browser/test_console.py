@@ -1,6 +1,6 @@
 """The console in a real browser, as `riverbus dev` opens it: each view, a node that is killed, and hostile messages.
 
-RIVERBUS_PICTURES=DIRECTORY keeps a picture of each view, in both colours and on a phone. docs/ has some of them.
+TEST_PICTURES=DIRECTORY keeps a picture of each view, in both colours and on a phone. docs/ has some of them.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from tests.kit.deadlines import within
 from tests.kit.edges import home_of, new_edge, take_edges
 from tests.kit.processes import dev, node
 
-PICTURES = os.environ.get("RIVERBUS_PICTURES")
+PICTURES = os.environ.get("TEST_PICTURES")
 HOSTILE = "<img src=x onerror=\"document.title='broken'\"><script>document.title='broken'</script>"
 # These are the trial's figures. After two minutes they have a separator of thousands.
 FIGURE = "Number(document.querySelectorAll('.trial p :is(b, span)')[{}].innerText.replace(/\\D/g, ''))"

@@ -5,7 +5,7 @@ Every node must acknowledge publishes to every channel again, in the long form w
 must be equal, and the checkers judge everything that clients saw.
 
 When a scenario fails, it prints its seed and a directory with the history, the faults and the logs of the nodes.
-RIVERBUS_FAULTS_SEED chooses another seed than 1.
+TEST_FAULTS_SEED chooses another seed than 1.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from tests.kit.cluster import READY_S, Cluster, Node, make_cluster
 from tests.kit.deadlines import deadline
 from tests.kit.waiting import NO_ANSWER, keep_up, until
 
-SEED = int(os.environ.get("RIVERBUS_FAULTS_SEED", "1"))
+SEED = int(os.environ.get("TEST_FAULTS_SEED", "1"))
 LONG_S, SHORT_S = 60.0, 7.0
 SHORT_RATE = 0.5  # of the long form's load: most of a short run's time is its start and its verdict
 LONGEST_S = 10.0  # that one fault lasts
@@ -180,7 +180,7 @@ async def run_scenario(
         except Exception as error:
             kept = keep(run, keep_in)
             slug = scenario.name.replace(" ", "_")
-            again = f"RIVERBUS_FAULTS_SEED={seed} python -m pytest -s tests/faults/test_scenarios.py -k {slug}"
+            again = f"TEST_FAULTS_SEED={seed} python -m pytest -s tests/faults/test_scenarios.py -k {slug}"
             again += " -m long" if seconds >= LONG_S else ""
             raise AssertionError(f"{_words(error)}\n{run.report()}\nkept in {kept}; again: {again}") from error
         finally:
