@@ -33,7 +33,7 @@ async def test_a_leader_that_was_frozen_with_a_lease_serves_no_old_value(tmp_pat
         others = [node for node in cluster.nodes if node is not leader]
         async with Redis(port=leader.resp_port) as at_leader, Redis(port=others[0].resp_port) as at_follower:
             await at_leader.set("k", "old")
-            await read_until_leased(at_follower, leader)
+            assert await at_follower.get("k") == b"old"
             await read_until_leased(at_leader, leader)
             connection = await at_leader.connection_pool.get_connection()
             leader.pause()
