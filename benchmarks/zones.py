@@ -40,6 +40,12 @@ def three_zones(checkout: Checkout, config: str = "") -> Iterator[Cluster]:
         yield nodes[0]
 
 
+@contextmanager
+def _at_follower(checkout: Checkout) -> Iterator[Cluster]:
+    with peers.riverbus_nodes(checkout=checkout, in_zones=True) as nodes:
+        yield nodes[1]
+
+
 def _under_lease(checkout: Checkout) -> AbstractContextManager[Cluster]:
     return three_zones(checkout, LEASE_READS)
 
@@ -108,6 +114,19 @@ CASES = {
     "get-lone": _lone_get("", loads.LONE_GET, floor=1 / 2),
     "get-lone-writes": _lone_get(
         f", while another client sets {loads.STEADY_WRITES:,} keys/s", loads.lone_get_beside_writes, floor=None
+    ),
+    "get-follower": Case(
+        "mean time of a single GET at a follower",
+        loads.LONE_GET,
+        (Peer("a GET at the leader", three_zones, loads.LONE_GET, floor=1 / 1.2, kind="check"),),
+        MEAN,
+        _at_follower,
+    ),
+    "counter-lone": Case(
+        "mean time of a single pipeline of INCR and PTTL",
+        replace(loads.COUNTER, callers=1),
+        (Peer("a single SET", three_zones, replace(loads.SET, callers=1), floor=1 / 1.2, kind="check"),),
+        MEAN,
     ),
     "site": Case(
         f"99th percentile of the response time of an Express site at {loads.SITE_RATE} requests/s",

@@ -78,6 +78,9 @@ class Worker:
 
     await_strict_read_index = await_read_index
 
+    def note_arrival(self):
+        return self.await_read_index
+
     def shard_of(self, name):
         return 0
 

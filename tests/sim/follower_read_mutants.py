@@ -3,11 +3,13 @@
 A lease read has the same condition on a new leader's first entry, so read_lease_mutants.py plants that bug.
 """
 
+from functools import partial
 from unittest.mock import patch
 
 from riverbus.core.consensus import read_indexes
 from riverbus.core.consensus.members import Electorate
 from riverbus.core.consensus.read_indexes import ReadIndexes
+from riverbus.core.engine import Engine
 from tests.sim import follower_read_stories as stories
 
 
@@ -47,7 +49,12 @@ def leader_ignores_the_requests_term():
     return patch.object(ReadIndexes, "on_request", in_any_term)
 
 
+def earlier_write_covers_a_read():
+    return patch.object(Engine, "note_arrival", lambda engine: partial(engine._await_read_index_after, [0]))
+
+
 FOLLOWER_READ_MUTANTS = {
+    earlier_write_covers_a_read: stories.a_read_arrives_after_its_connections_write_was_sent,
     any_follower_completes_a_quorum: stories.two_of_five_voters_are_cut_off,
     learner_completes_a_quorum: stories.a_learner_is_cut_off_with_the_leader,
     joint_quorum_ignores_the_old_voters: stories.a_quorum_of_only_the_new_voters_is_cut_off,

@@ -69,3 +69,30 @@ def a_request_of_a_later_term_reaches_a_deposed_leader(stage):
     with patch.object(shard_at(stage.leader).read_indexes, "_links") as links:
         stage.leader.on_messages(2, [ReadRequest(0, term, bytes(8), may_use_lease=False)])
     expect(links.send.call_args_list, [])
+
+
+def a_read_arrives_after_its_connections_write_was_sent(stage):
+    """Node 2 applies its own write only after node 3 has acknowledged a later write, which node 2 lacks."""
+    begin(stage)
+    stage.play("bob hangs up", "bob @2", "disk 2 stuck", "bob< SET mine 1", "wait 0.0012")
+    replica = shard_at(stage.leader).replica
+    stage.reach(lambda: replica.proposed_index > replica.applied_index)
+    own_index = replica.proposed_index
+    held = []
+
+    def is_held(way, message):
+        if way == (1, 2) and type(message) is RaftMessage:
+            held.append(message)
+            return True
+        return False
+
+    stage.world.network.is_dropped = is_held
+    stage.reach(lambda: replica.applied_index >= own_index)
+    stage.play("wait 0.01")
+    of_own_write = held.copy()
+    stage.play("ann: SET k new", "bob< GET k", "wait 0.01")
+    stage.followers[0].on_messages(1, of_own_write)
+    stage.play("disk 2 well", "wait 0.01")
+    assert shard_at(stage.followers[0]).replica.applied_index == own_index
+    stage.world.network.is_dropped = lambda *_: False
+    expect(stage.play("wait 3", "bob?"), "OK new")

@@ -1,8 +1,11 @@
 """Reads under a lease in a simulated cluster: their safety, and their cost in messages and virtual time."""
 
+from unittest.mock import patch
+
 import pytest
 
 from riverbus import limits
+from riverbus.core.consensus.barriers import Barriers
 from riverbus.messages.peer import AskPromise, Promised, RaftMessage, ReadIndexAnswer, ReadRequest, ReleasePromise
 from riverbus.sim.backups import save
 from tests.sim.read_lease_mutants import DIRECTED_LEASE_MUTANTS
@@ -110,3 +113,15 @@ def test_a_promise_that_nobody_asked_for_is_a_bad_message(stage):
     stage.leader.on_messages(2, [Promised(0, shard.replica.term, 2**63)])
     assert stage.leader.engine.inbox.bad_messages == 1
     assert not shard.lease.is_held
+
+
+@pytest.mark.parametrize("read", ["GET n", "MGET n"])
+@pytest.mark.parametrize("client", ["lea", "ann"])
+def test_a_read_behind_a_write_asks_for_no_read_index(client, read):
+    stage = Stage()
+    stage.begin()
+    with patch.object(Barriers, "_queue", autospec=True, side_effect=Barriers._queue) as queued:
+        assert stage.play(f"{client}< INCR n ; {read}", "wait 0.05", f"{client}?") in ("1 1", "1 [1]")
+        assert not queued.called
+        stage.play(f"{client}: {read}")
+        assert queued.called

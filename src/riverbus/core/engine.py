@@ -71,7 +71,7 @@ from riverbus.core.model.status import Status
 from riverbus.core.observe import headroom, health
 from riverbus.core.observe.explain.explain import Explain
 from riverbus.core.observe.fitness import Fitness
-from riverbus.core.ports.interfaces import Done, Links, Snapshots, Topology
+from riverbus.core.ports.interfaces import AwaitReadIndex, Done, Links, Snapshots, Topology
 from riverbus.core.ports.writes import Write
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.sessions.broadcast import OtherNodes
@@ -409,7 +409,9 @@ class Engine(CoreBase):
         self.relayer.publish(write)
         self._touch()
 
-    def await_read_index(self, numbers: Iterable[int], done: Done, is_strict: bool = False) -> None:
+    def await_read_index(
+        self, numbers: Iterable[int], done: Done, is_strict: bool = False, is_covered: bool = False
+    ) -> None:
         """Waits for a read index in each of the given shards, and then calls `done` once (see `Barriers`).
 
         `done` receives None when this node has caught up in all the shards, or else the first error.
@@ -418,11 +420,22 @@ class Engine(CoreBase):
         one_done = done if len(shards) == 1 else last_of(len(shards), done)
         for number in shards:
             shard = self.shards[number]
-            shard.barriers.add(one_done, self.timers.now, is_strict)
+            shard.barriers.add(one_done, self.timers.now, is_strict, is_covered)
             if number not in self._dirty:
                 self.mark(number)
-            elif shard.read_indexes.uses_leases:
-                self._touch()  # the shard may be waiting for a group commit, but a lease read need not wait
+            elif is_covered or shard.read_indexes.uses_leases:
+                self._touch()  # the shard may be waiting for a group commit, but a read without messages need not wait
+
+    def note_arrival(self) -> AwaitReadIndex:
+        return partial(self._await_read_index_after, [shard.route.last_seq for shard in self.shards])
+
+    def _await_read_index_after(self, last_seqs: list[int], numbers: Iterable[int], done: Done) -> None:
+        """Waits for a read index, for a read that arrived before this node made any batch after `last_seqs`."""
+        shards = set(numbers)
+        if all(self.shards[number].route.applied_seq > last_seqs[number] for number in shards):
+            self.await_read_index(shards, done, is_covered=True)
+        else:
+            self.await_read_index(shards, done)
 
     def await_strict_read_index(self, numbers: Iterable[int], done: Done) -> None:
         self.await_read_index(numbers, done, is_strict=True)

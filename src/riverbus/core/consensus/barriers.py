@@ -10,6 +10,9 @@ reads time out (`Deadline`).
 
 Barriers complete in the order in which they were requested. A *strict* read must not rely on a leader's lease, so every
 request is made strict while a strict read is waiting for its answer.
+
+A read is *covered* if the replica has applied a write that was sent after the read began. That write follows all writes
+that were acknowledged earlier, so a barrier with only covered reads needs no request.
 """
 
 from __future__ import annotations
@@ -45,6 +48,7 @@ class _Barrier(msgspec.Struct, eq=False):
     began_at: float
     reads: list[Done] = []
     is_strict: bool = False
+    is_covered: bool = True
     request: int = 0  # the first that was made for it
     index: int = 0  # once a request is answered: the reads may go on when this entry is applied
 
@@ -79,17 +83,29 @@ class Barriers:
             return True
         return bool(self._asked) and self._asked[0].request <= self._strict_request
 
-    def add(self, done: Done, now: float, is_strict: bool = False) -> None:
+    @property
+    def needs_no_request(self) -> bool:
+        """True if this turn's reads are all covered, and follow no read that still waits for its index."""
+        return self.gathering is not None and self.gathering.is_covered and not self._asked
+
+    def add(self, done: Done, now: float, is_strict: bool = False, is_covered: bool = False) -> None:
         """Adds a read to this turn's barrier. `done` is called when it may go on, or with an error."""
         if self.gathering is None:
             self.gathering = _Barrier(now)
         self.gathering.reads.append(done)
         self.gathering.is_strict |= is_strict
+        self.gathering.is_covered &= is_covered
 
     def submit(self, now: float) -> None:
         """Requests a read index for the reads of this turn. Call it at the turn's end."""
-        if (barrier := self.gathering) is not None:
-            self.gathering = None
+        if (barrier := self.gathering) is None:
+            return
+        needs_no_request = barrier.is_covered and self.needs_no_request
+        self.gathering = None
+        if needs_no_request:
+            self.known.append(barrier)
+            self.on_applied()
+        else:
             self._queue(barrier)
             self.ask_again(now)
 

@@ -49,7 +49,9 @@ class ReadIndexes:
 
     @property
     def needs_no_round(self) -> bool:
-        """True if the lease would answer the barriers' next request."""
+        """True if this turn's reads need no request, or the lease would answer it."""
+        if self.barriers.needs_no_request:
+            return True
         if not self.uses_leases or self.barriers.has_strict_reads:
             return False
         return self._lease.is_held and not self._has_entries_in_memory()

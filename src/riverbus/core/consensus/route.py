@@ -126,7 +126,7 @@ class BaseRoute(ABC):
     _rights: RightsCheck
     request_budget: RequestBudget  # shared by the whole process
 
-    _last_seq = 0  # the seq of the newest batch, without the IN_MEMORY flag; numbers are consecutive
+    last_seq = 0  # the seq of the newest batch, without the IN_MEMORY flag; numbers are consecutive
 
     def __post_init__(self) -> None:
         self.why = FOR_ROUND  # what the queued writes are waiting for, for the journal; see `WAITS`
@@ -136,7 +136,7 @@ class BaseRoute(ABC):
         self._flying: dict[int, _Batch] = {}  # the batches in flight, in order, by the low bits of seq
         self._again: deque[int] = deque()  # the batches in flight that must be resent
         self._at_index: dict[int, list[int]] = {}  # for each log index, the batches that the leader proposed there
-        self._applied_seq = 0  # the seq of the most recently applied batch, without the IN_MEMORY flag
+        self.applied_seq = 0  # the seq of the most recently applied batch, without the IN_MEMORY flag
         self._blind_until = 0  # a snapshot replaced the log up to this index, so those outcomes are unknown
         self.flying_bytes = 0
         # Withdrawn batches left a gap in the numbers, so the next batch must be the first in flight.
@@ -245,7 +245,7 @@ class BaseRoute(ABC):
             return None
         self._target = target
         while self._queue:
-            batch = _Batch(self._last_seq + 1, SentBatch(self._journal.moment, *target, self.why))
+            batch = _Batch(self.last_seq + 1, SentBatch(self._journal.moment, *target, self.why))
             self._fill(batch)
             writes = batch.writes
             if not writes:
@@ -260,7 +260,7 @@ class BaseRoute(ABC):
             batch.data = encoded
             batch.submitted_at = first.submitted_at
             self._flying[batch.seq & SEQ_MASK] = batch
-            self._last_seq += 1
+            self.last_seq += 1
             self.flying_bytes += batch.charge_bytes
             return batch.seq, encoded
         self.why = FOR_ROUND
@@ -438,16 +438,16 @@ class BaseRoute(ABC):
         self._fail(seq, _ERRORS.get(code, NotAccepted)(reason))
 
     def _is_last(self, batch: _Batch) -> bool:
-        return batch.seq & ~IN_MEMORY == self._last_seq
+        return batch.seq & ~IN_MEMORY == self.last_seq
 
     def _finish(self, batch: _Batch, results: Sequence[Reply], messages: list[int]) -> None:
         """Passes the results of an applied batch to its writes, and releases their pending bytes. Call `_land`
         first.
         """
-        self._applied_seq = batch.seq & ~IN_MEMORY
+        self.applied_seq = batch.seq & ~IN_MEMORY
         while self._flying:
             oldest = next(iter(self._flying.values()))
-            was_skipped = oldest.is_hidden and oldest.seq & ~IN_MEMORY <= self._applied_seq
+            was_skipped = oldest.is_hidden and oldest.seq & ~IN_MEMORY <= self.applied_seq
             if not was_skipped:
                 break
             self._fail(oldest.seq, OutcomeUnknown(TOO_FAR_BEHIND))  # its outcome will never arrive
@@ -494,7 +494,7 @@ class BaseRoute(ABC):
         later batch may already have been applied. The overtaken batch then fails, because a retry would reorder the
         writes.
         """
-        overtaken = [seq for seq, it in self._flying.items() if first_seq <= it.seq & ~IN_MEMORY < self._applied_seq]
+        overtaken = [seq for seq, it in self._flying.items() if first_seq <= it.seq & ~IN_MEMORY < self.applied_seq]
         for seq in overtaken:
             self._fail(seq, NotAccepted(_OVERTAKEN))
         lost = [batch for batch in self._flying.values() if batch.seq & ~IN_MEMORY >= first_seq]
@@ -630,7 +630,7 @@ class Route(BaseRoute):
         """
         super()._time_out(batch, now, too_old, error)
         if batch.seq & ~IN_MEMORY > self._resent_seq:
-            self._resent_seq = self._last_seq  # a leader that is merely slow receives each batch at most twice
+            self._resent_seq = self.last_seq  # a leader that is merely slow receives each batch at most twice
             self.send_again()
 
     def on_held(self, term: int, index: int) -> None:

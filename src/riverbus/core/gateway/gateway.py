@@ -39,7 +39,7 @@ from riverbus.core.model.status import Status
 from riverbus.core.observe.explain.at_gateway import add_explain
 from riverbus.core.observe.health import gateway_status
 from riverbus.core.ports import queries
-from riverbus.core.ports.interfaces import Done, FeedLink, NodeAddress, Topology
+from riverbus.core.ports.interfaces import AwaitReadIndex, Done, FeedLink, NodeAddress, Topology
 from riverbus.core.ports.view import ClusterView
 from riverbus.core.ports.writes import Write, hand_out
 from riverbus.core.pusher.service import PusherService
@@ -410,6 +410,9 @@ class Gateway(CoreBase):
         self._home.request(request, None, done, lambda reason: done(NotAccepted(reason)), waits_since=self.timers.now)
 
     await_strict_read_index = await_read_index  # a home answers `ReadIndex` without its lease
+
+    def note_arrival(self) -> AwaitReadIndex:
+        return self.await_read_index
 
     def _read_keys(self, source: str, kid: str | None, done: Callable[[FetchedKeys], None]) -> None:
         """Asks the home for an identity provider's keys. It may wait for its next fetch."""

@@ -27,7 +27,7 @@ _RESEND_S = 0.3  # far above a commit's time
 
 
 class GatewayRoute(BaseRoute):
-    _last_seq = OF_GATEWAY
+    last_seq = OF_GATEWAY
 
     def __init__(
         self, shard: int, shards: int, origin: int, home: HomeLink, registry: Registry, rights: RightsCheck

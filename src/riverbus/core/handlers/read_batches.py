@@ -31,8 +31,10 @@ class Read(Batched):
         else:
             for read in batch:
                 by_shards.setdefault(tuple(map(backend.shard_of, read.channels)), []).append(read)
+        # A batch that starts from a backlog has the reads of only that connection.
+        await_read_index = batch[0].session.pipeline.await_read_index or backend.await_read_index
         for shards, some in by_shards.items():
-            backend.await_read_index(shards, partial(cls._on_index, registry, shards, some))
+            await_read_index(shards, partial(cls._on_index, registry, shards, some))
 
     @classmethod
     def _on_index(cls, registry: Registry, shards: Sequence[int], reads: list[Self], error: BusError | None) -> None:

@@ -114,7 +114,8 @@ def read_shards(
         pipeline.expect(pending := PendingReply(pipeline.owner, _READ))
     if NO_TOUCH in session.flags and not touches and session.registry.replicas is not None:
         produce = partial(_without_touching, keyspace_of(session.registry, 0).uses, produce)
-    session.backend.await_read_index(shards, partial(pipeline.answer_with, pending, produce))
+    await_read_index = pipeline.await_read_index or session.backend.await_read_index
+    await_read_index(shards, partial(pipeline.answer_with, pending, produce))
     return NOTHING
 
 

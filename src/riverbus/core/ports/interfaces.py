@@ -147,6 +147,7 @@ class Snapshots(Protocol):
 
 
 Done = Callable[[BusError | None], None]
+AwaitReadIndex = Callable[[Iterable[int], Done], None]
 
 
 class NodeAddress(NamedTuple):
@@ -227,6 +228,12 @@ class Backend(Clock, Protocol):
         """Waits for a read index in the given shards, which makes the following reads linearizable.
 
         After `done(None)`, local reads see every write that any node acknowledged before this call.
+        """
+
+    def note_arrival(self) -> AwaitReadIndex:
+        """Returns an `await_read_index` for reads that have arrived by now, but that start later.
+
+        Such a read needs no round trip if this process has meanwhile sent a write and applied it (decision 66).
         """
 
     def await_strict_read_index(self, numbers: Iterable[int], done: Done) -> None:

@@ -83,6 +83,7 @@ from riverbus.messages import BusError, Couples, ErrorReply, Members, Push, Repl
 
 if TYPE_CHECKING:
     from riverbus.core.access.rights import Rights
+    from riverbus.core.ports.interfaces import AwaitReadIndex
     from riverbus.core.sessions.session import Session
 
 
@@ -108,6 +109,7 @@ class Pipeline:
     """Starts a session's commands in order. It is the `Owner` of their reply slots, except for commands inside EXEC."""
 
     __slots__ = (
+        "_arrival",
         "_asked",
         "_backend",
         "_backlog_bytes",
@@ -127,6 +129,7 @@ class Pipeline:
         "_rights",
         "_session",
         "_waiting",
+        "await_read_index",
         "backlog",
         "command_name",
         "execution",
@@ -150,6 +153,8 @@ class Pipeline:
         self._prefetch: Task[None] | None = None  # the task that prefetches the next command's data from disk
         self.backlog: deque[Command] = deque()
         self._backlog_bytes = 0
+        self._arrival: AwaitReadIndex | None = None  # valid for all commands in the backlog (`Backend.note_arrival`)
+        self.await_read_index: AwaitReadIndex | None = None  # `_arrival`, while a command from the backlog starts
         self._queue = session.registry.queue
         self._long = LongReplies(session, self, session.registry)
         self._exclusive: PendingReply | None = None  # a command that all later commands wait for, such as EXEC
@@ -245,6 +250,7 @@ class Pipeline:
             at += started
             self._own_ways -= started
         if at < end and not session.is_closing:
+            self._arrival = self._backend.note_arrival() if session.writes_in_flight else None
             self.backlog += commands[at:]
             self._backlog_bytes += sum(map(command_bytes, commands[at:]))
             session.is_direct = False
@@ -570,6 +576,7 @@ class Pipeline:
         if self.execution is not None and self.owner is self.execution:
             self.execution.go_on_with(parts)
             return
+        self._arrival = None  # it may be older than the current command
         self.backlog.extendleft(reversed(parts))
         self._session.is_direct = False
         self._backlog_bytes += sum(map(command_bytes, parts))
@@ -591,7 +598,9 @@ class Pipeline:
             command = backlog.popleft()
             size = command_bytes(command)
             self._backlog_bytes -= size
+            self.await_read_index = self._arrival
             count = self._try_start(command, backlog, 0)
+            self.await_read_index = None
             if not count:
                 backlog.appendleft(command)
                 self._backlog_bytes += size
