@@ -536,6 +536,7 @@ NAME_CACHE_S = 5.0  # a host's addresses are reused for so long, unless connecti
 REQUESTS_OUT_MAX = 4096  # requests to all webhooks at once. Each needs a file, and a thread while its host is resolved
 REQUEST_WAIT_S = 30.0  # a request waits so long for a file. It then fails, since another node may be the leader by now
 REQUEST_URLS_MAX = 16 * 1024  # the URLs whose route and last outcome are remembered
+ANSWER_HEAD_BYTES_MAX = 100 * KIB  # of a response's headers. A site's security policy can exceed 8 KiB
 ANSWER_LINES_MAX = 128  # a response's header lines, including those of 1xx responses. Each takes time on the loop
 HOOK_BODY_S = 0.25  # the wait for the body of a webhook's response. The status is then reported without it
 

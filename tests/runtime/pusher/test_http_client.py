@@ -16,7 +16,7 @@ import pytest
 
 from riverbus.runtime import outgoing
 from riverbus.runtime.pusher.http_client import client_factory
-from riverbus.runtime.pusher.http_connection import HttpSocket
+from riverbus.runtime.pusher.http_connection import HttpConnection
 from tests.kit.deadlines import deadline
 from tests.kit.ports import free_ports
 from tests.kit.waiting import until
@@ -207,7 +207,9 @@ async def test_a_request_leaves_no_reference_cycles(scheme, answer, self_signed,
         try:
             await client.request("POST", url.replace("http", scheme), {}, b"body", timeout_s=0.2, bytes_max=100)
             await client.close()
-            await until(lambda: not any(type(each) is HttpSocket for each in gc.get_objects()), "the socket is freed")
+            await until(
+                lambda: not any(type(each) is HttpConnection for each in gc.get_objects()), "the socket is freed"
+            )
         finally:
             gc.enable()
 

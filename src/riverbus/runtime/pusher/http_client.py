@@ -3,8 +3,8 @@
 Redirects are not followed: they would send a signed body to another URL. Cookies are not kept: two apps may have their
 webhooks on one host. Nothing is decompressed, and no error quotes a URL or an answer.
 
-httpcore2, the transport of httpx2, implements HTTP and proxies. Its pool examines every connection for every request,
-and never closes an idle connection on its own, so this module keeps the idle connections instead.
+This client drives h11 itself (http_connection.py). With httpcore2, the transport of httpx2, a request took twice the
+CPU time, and the events of a busy site with unbatched webhooks took 1.8 times as long.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import socket
 import ssl
 from base64 import b64encode
 from collections.abc import Callable, Mapping
-from contextlib import aclosing, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from importlib import import_module
@@ -23,21 +23,22 @@ from typing import NamedTuple
 from urllib.request import getproxies, proxy_bypass
 
 import certifi
-import httpcore2
+import h11
 from yarl import URL
 
 from riverbus import limits
 from riverbus.runtime import outgoing
 from riverbus.runtime.descriptors import RequestQuota, are_short
-from riverbus.runtime.pusher.http_connection import BadAnswer, HttpSocket
+from riverbus.runtime.pusher.http_connection import BadAnswer, HttpConnection
 from riverbus.runtime.pusher.request_slots import RequestSlots
 
-_IMPORTED_ON_USE = ("encodings.idna", "idna.uts46data", "anyio._backends._asyncio")
+_IMPORTED_ON_USE = ("encodings.idna", "idna.uts46data")
 _IDLE_S = 4.0  # an unused connection is kept so long. Many servers close theirs after 5 s
 _OPENED_PER_TURN = 16  # a TLS handshake takes about a millisecond of the loop's time
 _PIECES_PER_TURN = 64  # chunks or slices of a body
 _DISCARD_PAUSE_S = 0.1  # after so many pieces of a body that nobody needs, so that an endless body costs little
 _HEADERS = {"User-Agent": "riverbus", "Accept": "*/*", "Accept-Encoding": "identity"}
+_Request = tuple[str, str, Mapping[str, str], bytes | None]  # the method, target, headers and body
 
 
 class Answer(NamedTuple):
@@ -48,51 +49,48 @@ class Answer(NamedTuple):
     error: str
 
 
+class _Server(NamedTuple):
+    host: str
+    port: int
+    has_tls: bool
+
+
 class _Route(NamedTuple):
-    url: httpcore2.URL
+    server: _Server
+    proxy: _Server | None
+    target: str
     headers: Mapping[str, str]
-    proxy: httpcore2.Proxy | None
-    server: str  # the URL's origin. Requests to one server share connections
+    tunnel_headers: Mapping[str, str]  # those of the CONNECT request, if the route needs one
 
-
-class _Connection(NamedTuple):
-    server: str
-    socket: HttpSocket
-    http: httpcore2.AsyncConnectionInterface
+    @property
+    def first_hop(self) -> _Server:
+        return self.proxy or self.server
 
 
 @dataclass
 class _Exchange:
     """A request's connection, and as much of its response as has arrived."""
 
-    connection: _Connection | None = None
+    connection: HttpConnection | None = None
     status: int = 0
     body: bytearray = field(default_factory=bytearray)
-    is_reusable: bool = False
 
     def answer(self, error: str = "") -> Answer:
         return Answer(self.status, bytes(self.body), error)
 
-    async def read(self, response: httpcore2.Response, bytes_max: int, is_needed: bool) -> None:
+    async def read(self, bytes_max: int, is_needed: bool) -> None:
         """Reads the body, and keeps its start. A success whose body is not needed is read to its end."""
         assert self.connection is not None
-        sock, pieces = self.connection.socket, 0
-        sock.lines = sock.bytes_read = 0
-        async with aclosing(response.aiter_stream()) as stream:
-            async for piece in stream:
-                sock.lines, pieces = 0, pieces + 1
-                if len(self.body) <= bytes_max:
-                    self.body += piece
-                if len(self.body) > bytes_max and (is_needed or self.status >= 300):
-                    return
-                if not pieces % _PIECES_PER_TURN:
-                    await asyncio.sleep(0 if is_needed else _DISCARD_PAUSE_S)
-        await sock.flush()
-        await response.aclose()
-        # The parser would mistake the excess of a body that is longer than announced for the next response.
-        headers = {name.lower(): value for name, value in response.headers}
-        length = headers.get(b"content-length", b"0")
-        self.is_reusable = b"transfer-encoding" in headers or length == b"%d" % sock.bytes_read
+        pieces = 0
+        while (piece := await self.connection.read()) is not None:
+            pieces += 1
+            if len(self.body) <= bytes_max:
+                self.body += piece
+            if len(self.body) > bytes_max and (is_needed or self.status >= 300):
+                return
+            if not pieces % _PIECES_PER_TURN:
+                await asyncio.sleep(0 if is_needed else _DISCARD_PAUSE_S)
+        await self.connection.finish()
 
 
 class _BadProxy(ValueError):
@@ -107,7 +105,7 @@ class HttpClient:
         self._idle = _IdleConnections()
         self._opening = asyncio.Semaphore(_OPENED_PER_TURN)
         self._abandoned_lookups: set[str] = set()  # by host. Each still occupies a slot
-        self._route_to = lru_cache(limits.REQUEST_URLS_MAX)(partial(_route_to, tls))
+        self._route_to = lru_cache(limits.REQUEST_URLS_MAX)(_route_to)
 
     async def request(
         self,
@@ -136,15 +134,12 @@ class HttpClient:
         try:
             async with asyncio.timeout(timeout_s) as timeout:
                 length = {} if body is None else {"Content-Length": str(len(body))}
-                fields = [(name, value.encode()) for name, value in {**route.headers, **headers, **length}.items()]
-                response = await self._ask(
-                    exchange, route, httpcore2.Request(method, route.url, headers=fields, content=body)
-                )
-                exchange.status = response.status
+                request = method, route.target, {**route.headers, **headers, **length}, body
+                exchange.status = await self._ask(exchange, route, request)
                 if on_slow_body is not None:
                     loop = asyncio.get_running_loop()
                     slow_body = loop.call_later(limits.HOOK_BODY_S, lambda: on_slow_body(exchange.answer()))
-                await exchange.read(response, bytes_max, is_needed=on_slow_body is None)
+                await exchange.read(bytes_max, is_needed=on_slow_body is None)
                 return exchange.answer()
         except Exception as error:  # noqa: BLE001 - the caller must always learn the outcome
             reason = (
@@ -157,30 +152,41 @@ class HttpClient:
                 slow_body.cancel()
             self._release(url, route, exchange)
 
-    async def _ask(self, exchange: _Exchange, route: _Route, request: httpcore2.Request) -> httpcore2.Response:
-        """Sends the request on an idle connection or a new one, and waits for the response's headers."""
+    async def _ask(self, exchange: _Exchange, route: _Route, request: _Request) -> int:
+        """Sends the request on an idle connection or a new one, and returns the response's status."""
         if connection := self._idle.take(route.server):
             exchange.connection = connection
-            with suppress(httpcore2.RemoteProtocolError):  # the server may have closed the idle connection just now
-                return await connection.http.handle_async_request(request)
+            with suppress(h11.RemoteProtocolError):  # the server may have closed the idle connection just now
+                return await connection.ask(*request)
+            connection.close()
         async with self._opening:
             await asyncio.sleep(0)
         if self._idle and (self._slots.used + len(self._idle) > self._quota.most or are_short()):
             self._idle.close_oldest()
-        sock = HttpSocket()
-        pool = httpcore2.AsyncConnectionPool(self._tls, route.proxy, network_backend=sock)
-        exchange.connection = _Connection(route.server, sock, pool.create_connection(route.url.origin))
-        return await exchange.connection.http.handle_async_request(request)
+        connection = exchange.connection = HttpConnection()
+        await self._open(connection, route)
+        return await connection.ask(*request)
+
+    async def _open(self, connection: HttpConnection, route: _Route) -> None:
+        host, port, has_tls = route.first_hop
+        await outgoing.connect(connection, host, port, None)
+        if has_tls:  # as a separate layer, so that `close` can send close_notify and then drop the socket
+            await connection.start_tls(self._tls, host)
+        if route.tunnel_headers:
+            status = await connection.ask("CONNECT", route.tunnel_headers["Host"], route.tunnel_headers, None)
+            if not 200 <= status < 300:
+                raise _BadProxy(f"the proxy answered with status {status}")
+            await connection.start_tls(self._tls, route.server.host)
 
     def _release(self, url: str, route: _Route, exchange: _Exchange) -> None:
         """Keeps or closes the connection of a request that has ended, and frees the request's slot."""
         if connection := exchange.connection:
-            if exchange.is_reusable and connection.socket.is_quiet:
-                self._idle.keep(connection)
+            if exchange.status and connection.is_reusable:
+                self._idle.keep(route.server, connection)
             else:
-                connection.socket.close()
+                connection.close()
         self._slots.record(url, has_answered=bool(exchange.status))
-        host = (route.proxy or route).url.host.decode()
+        host = route.first_hop.host
         lookup = None if exchange.status or host in self._abandoned_lookups else outgoing.lookups.running(host)
         if lookup is None:
             self._slots.release(url)
@@ -203,38 +209,39 @@ class HttpClient:
 
 class _IdleConnections:
     def __init__(self) -> None:
-        self._by_server: dict[str, dict[_Connection, None]] = {}
-        self._expiries: dict[_Connection, asyncio.TimerHandle] = {}  # the oldest is the first
+        self._by_server: dict[_Server, dict[HttpConnection, None]] = {}
+        self._all: dict[HttpConnection, tuple[_Server, asyncio.TimerHandle]] = {}  # the oldest is the first
 
     def __len__(self) -> int:
-        return len(self._expiries)
+        return len(self._all)
 
-    def keep(self, connection: _Connection) -> None:
-        connection.socket.lines = 0
-        self._by_server.setdefault(connection.server, {})[connection] = None
-        self._expiries[connection] = asyncio.get_running_loop().call_later(_IDLE_S, self._close, connection)
+    def keep(self, server: _Server, connection: HttpConnection) -> None:
+        self._by_server.setdefault(server, {})[connection] = None
+        self._all[connection] = server, asyncio.get_running_loop().call_later(_IDLE_S, self._close, connection)
 
-    def take(self, server: str) -> _Connection | None:
+    def take(self, server: _Server) -> HttpConnection | None:
         """Returns the most recently used connection to a server that is still usable."""
         while server in self._by_server:
-            self._remove(connection := next(reversed(self._by_server[server])))
-            if connection.socket.is_quiet:
+            connection = next(reversed(self._by_server[server]))
+            self._remove(connection)
+            if connection.is_reusable:
                 return connection
-            connection.socket.close()
+            connection.close()
         return None
 
     def close_oldest(self) -> None:
-        self._close(next(iter(self._expiries)))
+        self._close(next(iter(self._all)))
 
-    def _close(self, connection: _Connection) -> None:
+    def _close(self, connection: HttpConnection) -> None:
         self._remove(connection)
-        connection.socket.close()
+        connection.close()
 
-    def _remove(self, connection: _Connection) -> None:
-        self._expiries.pop(connection).cancel()
-        del self._by_server[connection.server][connection]
-        if not self._by_server[connection.server]:
-            del self._by_server[connection.server]
+    def _remove(self, connection: HttpConnection) -> None:
+        server, expiry = self._all.pop(connection)
+        expiry.cancel()
+        del self._by_server[server][connection]
+        if not self._by_server[server]:
+            del self._by_server[server]
 
 
 def client_factory() -> Callable[..., HttpClient]:
@@ -253,19 +260,25 @@ def _trusted() -> ssl.SSLContext:
     return ssl.create_default_context(cafile=certifi.where())
 
 
-def _route_to(tls: ssl.SSLContext, text: str) -> _Route:
+def _route_to(text: str) -> _Route:
     """Parses a URL, and finds its login and its proxy. Raises ValueError."""
     is_encoded = text.isascii() and " " not in text
     url = URL(text, encoded=is_encoded)  # a signed query must keep its escapes
-    target = _target_of(url)
-    headers = {"Host": f"{url.host_port_subcomponent}", **_HEADERS, **_login_of(url, "Authorization")}
-    return _Route(target, headers, _proxy_for(url, tls), str(target.origin))
+    server, authority = _server_of(url), url.host_port_subcomponent
+    headers = {"Host": f"{authority}", **_HEADERS, **_login_of(url, "Authorization")}
+    if (proxy := _proxy_for(url)) is None:
+        return _Route(server, None, url.raw_path_qs, headers, {})
+    login = _login_of(proxy, "Proxy-Authorization")
+    if not server.has_tls:
+        return _Route(server, _server_of(proxy), f"http://{authority}{url.raw_path_qs}", headers | login, {})
+    tunnel_headers = {"Host": f"{url.host_subcomponent}:{server.port}", **_HEADERS, **login}
+    return _Route(server, _server_of(proxy), url.raw_path_qs, headers, tunnel_headers)
 
 
-def _target_of(url: URL) -> httpcore2.URL:
-    if url.scheme not in ("http", "https") or not url.raw_host:
+def _server_of(url: URL) -> _Server:
+    if url.scheme not in ("http", "https") or not url.raw_host or url.port is None:
         raise ValueError("a URL must have a host, and the scheme http or https")
-    return httpcore2.URL(scheme=url.scheme, host=url.raw_host, port=url.explicit_port, target=url.raw_path_qs)
+    return _Server(url.raw_host, url.port, url.scheme == "https")
 
 
 def _login_of(url: URL, header: str) -> dict[str, str]:
@@ -275,7 +288,7 @@ def _login_of(url: URL, header: str) -> dict[str, str]:
     return {header: f"Basic {b64encode(login.encode()).decode()}"}
 
 
-def _proxy_for(url: URL, tls: ssl.SSLContext) -> httpcore2.Proxy | None:
+def _proxy_for(url: URL) -> URL | None:
     """Returns the environment's proxy for a URL."""
     proxies = {} if proxy_bypass(f"{url.host}") or proxy_bypass(f"{url.host_subcomponent}:{url.port}") else getproxies()
     text = proxies.get(url.scheme) or proxies.get("all")
@@ -284,13 +297,10 @@ def _proxy_for(url: URL, tls: ssl.SSLContext) -> httpcore2.Proxy | None:
     proxy = URL(text if "://" in text else f"http://{text}")
     if proxy.scheme not in ("http", "https"):
         raise _BadProxy(f"the proxy's scheme must be http or https, got {proxy.scheme}")
-    headers = {"User-Agent": _HEADERS["User-Agent"], **_login_of(proxy, "Proxy-Authorization")}
-    return httpcore2.Proxy(
-        _target_of(proxy), headers=[*headers.items()], ssl_context=tls if proxy.scheme == "https" else None
-    )
+    return proxy
 
 
-def _reason_of(error: BaseException, proxy: httpcore2.Proxy | None) -> str:
+def _reason_of(error: BaseException, proxy: _Server | None) -> str:
     """Describes a failure. The libraries' own messages quote URLs and headers, which may contain secrets."""
     match error:
         case ssl.SSLCertVerificationError():
@@ -300,12 +310,10 @@ def _reason_of(error: BaseException, proxy: httpcore2.Proxy | None) -> str:
         case OSError():
             cause = f": {os.strerror(error.errno)}" if error.errno else ""
             return f"the node could not connect to {'the proxy' if proxy else 'it'}{cause}"
-        case httpcore2.RemoteProtocolError():
+        case h11.RemoteProtocolError():
             return "its answer is incomplete, or is not valid HTTP"
-        case httpcore2.LocalProtocolError():
+        case h11.LocalProtocolError():
             return "its URL or the app's key contains a character that HTTP does not allow"
-        case httpcore2.ProxyError():
-            return f"the proxy answered with status {str(error)[:3]}"
         case BadAnswer() | _BadProxy():
             return str(error)
         case ValueError():

@@ -1,47 +1,50 @@
-"""The socket of one outgoing HTTP connection, on which httpcore2 speaks HTTP, TLS and the proxy's protocol.
+"""One outgoing HTTP/1.1 connection, which carries one request at a time. h11 implements the protocol.
 
-httpcore2's own network backend resolves names in a shared thread pool, and closes TLS without close_notify. This
-backend connects through outgoing.py. It also hands over a response in small slices, because the receiver is not trusted
-and parsing runs on the node's event loop.
+The receiver is not trusted and parsing runs on the node's event loop, so a response is limited in size and in header
+lines, and is parsed in small slices.
 """
-
-# ruff: noqa: ASYNC109 - httpcore2 passes `timeout`, which is always None
 
 from __future__ import annotations
 
 import asyncio
 import ssl
-from functools import partial
+from collections.abc import Mapping
 from typing import cast
 
-from httpcore2 import AsyncNetworkBackend, AsyncNetworkStream
+import h11
 
 from riverbus import limits
-from riverbus.runtime import outgoing
 
 _SLICE_BYTES = 2048  # h11 needs up to a millisecond for a slice that consists of short header lines
 _UNREAD_BYTES_MAX = 64 * limits.KIB
 _FLUSH_S = 0.05
+_WITHOUT_BODY = (204, 304)
+_BODY_HEADERS = (b"content-length", b"transfer-encoding")
 
 
 class BadAnswer(Exception):
     """A response is too large. The message quotes nothing from the response."""
 
 
-class HttpSocket(asyncio.Protocol, AsyncNetworkBackend, AsyncNetworkStream):
+class HttpConnection(asyncio.Protocol):
+    """For each request, call `ask`, then `read` until it returns None, and then `finish`. Or call `close`.
+
+    `ask` and `read` raise BadAnswer and h11's protocol errors.
+    """
+
     def __init__(self) -> None:
-        self.has_ended = False
-        self.lines = 0  # read since the client last reset this, which it does whenever the response makes progress
-        self.bytes_read = 0
+        self._has_ended = False
         self._layers: list[asyncio.Transport] = []  # TCP, followed by TLS with the proxy and with the server
-        self._unsent = b""
+        self._parser = _new_parser()
         self._unread = bytearray()
+        self._lines = 0  # parsed since the response last made progress
+        self._may_have_excess = False  # bytes may follow that the parser would mistake for the next response
         self._changed = asyncio.Event()
 
     @property
-    def is_quiet(self) -> bool:
-        """Whether the connection is open, and has received nothing beyond what was read."""
-        return not self.has_ended and not self._unread
+    def is_reusable(self) -> bool:
+        """Whether the last response has ended cleanly, and nothing has happened since."""
+        return self._parser.our_state is h11.IDLE and bool(self._layers) and not self._unread
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._layers.append(cast(asyncio.Transport, transport))
@@ -53,51 +56,68 @@ class HttpSocket(asyncio.Protocol, AsyncNetworkBackend, AsyncNetworkStream):
             self._layers[-1].pause_reading()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self.has_ended = True
+        self._has_ended = True
         self._layers.clear()
         self._changed.set()
 
-    async def connect_tcp(self, host: str, port: int, *_: object, **__: object) -> HttpSocket:
-        await outgoing.connect(self, host, port, None)
-        return self
-
-    async def start_tls(
-        self, ssl_context: ssl.SSLContext, server_hostname: str | None = None, timeout: float | None = None
-    ) -> HttpSocket:
+    async def start_tls(self, tls: ssl.SSLContext, host: str) -> None:
+        self._parser = _new_parser()
         self._unread.clear()  # these bytes were not authenticated
-        start = partial(asyncio.get_running_loop().start_tls, server_hostname=server_hostname)
-        layer = None if self.has_ended else await start(self._layers[-1], self, ssl_context)
-        if layer is None or self.has_ended:
+        if self._has_ended:
+            return
+        loop = asyncio.get_running_loop()
+        layer = await loop.start_tls(self._layers[-1], self, tls, server_hostname=host.rstrip("."))
+        if layer is None or not self._layers:
             self.close()
         else:
             self._layers.append(layer)
-        return self
 
-    async def write(self, buffer: bytes, timeout: float | None = None) -> None:
-        self._unsent += buffer  # `read` sends the headers and the body in one packet
+    async def ask(self, method: str, target: str, headers: Mapping[str, str], body: bytes | None) -> int:
+        """Sends a request, and returns the status of the final response once its headers have arrived."""
+        fields = [(name, value.encode()) for name, value in headers.items()]
+        data = self._parser.send(h11.Request(method=method, target=target, headers=fields))
+        data += self._parser.send(h11.Data(data=body)) if body else b""
+        self._parser.send(h11.EndOfMessage())
+        if self._layers:
+            self._layers[-1].write(data)
+        self._lines = 0
+        while isinstance(head := await self._next_event(), h11.InformationalResponse):
+            pass
+        assert isinstance(head, h11.Response)
+        self._may_have_excess = head.status_code in _WITHOUT_BODY and any(
+            name in _BODY_HEADERS and value != b"0" for name, value in head.headers
+        )
+        return head.status_code
 
-    async def read(self, max_bytes: int, timeout: float | None = None) -> bytes:
-        """Returns a slice, which never extends past a blank line, so that the parser cannot read beyond the headers."""
-        if self._unsent and self._layers:
-            self._layers[-1].write(self._unsent)
-        self._unsent = b""
-        if self.lines > limits.ANSWER_LINES_MAX:
-            raise BadAnswer(f"its answer must not have more than {limits.ANSWER_LINES_MAX} header lines")
-        while self.is_quiet:
-            self._changed.clear()
-            self._layers[-1].resume_reading()
-            await self._changed.wait()
-        before, blank_line, _ = bytes(self._unread[: min(max_bytes, _SLICE_BYTES)]).partition(b"\r\n\r\n")
-        part = before + blank_line
-        del self._unread[: len(part)]
-        self.lines += part.count(b"\n")
-        self.bytes_read += len(part)
-        return part
+    async def read(self) -> bytes | None:
+        """Returns the next piece of the response's body, or None at its end."""
+        self._lines = 0
+        event = await self._next_event()
+        return event.data if isinstance(event, h11.Data) else None
 
-    async def flush(self) -> None:
+    async def _next_event(self) -> object:
+        while (event := self._parser.next_event()) is h11.NEED_DATA:
+            if self._lines > limits.ANSWER_LINES_MAX:
+                raise BadAnswer(f"its answer must not have more than {limits.ANSWER_LINES_MAX} header lines")
+            while not self._unread and not self._has_ended:
+                self._changed.clear()
+                self._layers[-1].resume_reading()
+                await self._changed.wait()
+            part = bytes(self._unread[:_SLICE_BYTES])
+            del self._unread[:_SLICE_BYTES]
+            self._lines += part.count(b"\n")
+            self._parser.receive_data(part)  # an empty part marks the end of the connection
+        return event
+
+    async def finish(self) -> None:
         """Waits until the request has been sent, because a receiver may answer before it has read the request."""
         while any(layer.get_write_buffer_size() for layer in self._layers):  # noqa: ASYNC110 - TLS has no such event
             await asyncio.sleep(_FLUSH_S)
+        parser = self._parser
+        if parser.our_state is parser.their_state is h11.DONE and not (
+            self._may_have_excess or parser.trailing_data[0]
+        ):
+            parser.start_next_cycle()
 
     def close(self) -> None:
         """Sends close_notify if there is TLS, and releases the file descriptor without waiting for the peer."""
@@ -107,5 +127,6 @@ class HttpSocket(asyncio.Protocol, AsyncNetworkBackend, AsyncNetworkStream):
             asyncio.get_running_loop().call_soon(self._layers[0].abort)
         self.connection_lost(None)
 
-    async def aclose(self) -> None:
-        self.close()
+
+def _new_parser() -> h11.Connection:
+    return h11.Connection(h11.CLIENT, max_incomplete_event_size=limits.ANSWER_HEAD_BYTES_MAX)
