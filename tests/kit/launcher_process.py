@@ -23,7 +23,7 @@ from riverbus.cli.main import app
 REQUEST_BYTES_MAX = 128 * 1024
 PR_SET_PDEATHSIG = 1
 IMPORTED_ON_DEMAND = (
-    "h11",
+    "httpcore2",
     "httpx2",
     "importlib.metadata",
     "jwt",

@@ -114,9 +114,8 @@ class HttpConnection(asyncio.Protocol):
         while any(layer.get_write_buffer_size() for layer in self._layers):  # noqa: ASYNC110 - TLS has no such event
             await asyncio.sleep(_FLUSH_S)
         parser = self._parser
-        if parser.our_state is parser.their_state is h11.DONE and not (
-            self._may_have_excess or parser.trailing_data[0]
-        ):
+        has_excess = self._may_have_excess or parser.trailing_data[0]
+        if parser.our_state is parser.their_state is h11.DONE and not has_excess:
             parser.start_next_cycle()
 
     def close(self) -> None:
