@@ -22,6 +22,7 @@ from functools import wraps
 from hashlib import sha256
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from ssl import SSLContext
+from types import FunctionType
 from typing import Any, Literal, TypeVar, cast, overload
 from urllib.parse import quote, urlencode, urlsplit
 
@@ -57,7 +58,8 @@ def _rejects_sync_bus(method: F) -> F:
     if sys.version_info >= (3, 12):
         inspect.markcoroutinefunction(checked)
     else:
-        checked.__code__ = checked.__code__.replace(co_flags=checked.__code__.co_flags | inspect.CO_COROUTINE)
+        function = cast(FunctionType, checked)
+        function.__code__ = function.__code__.replace(co_flags=function.__code__.co_flags | inspect.CO_COROUTINE)
     return cast(F, checked)
 
 

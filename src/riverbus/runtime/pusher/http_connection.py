@@ -74,7 +74,7 @@ class HttpConnection(asyncio.Protocol):
 
     async def ask(self, method: str, target: str, headers: Mapping[str, str], body: bytes | None) -> int:
         """Sends a request, and returns the status of the final response once its headers have arrived."""
-        fields = [(name, value.encode()) for name, value in headers.items()]
+        fields = [(name.encode(), value.encode()) for name, value in headers.items()]
         data = self._parser.send(h11.Request(method=method, target=target, headers=fields))
         data += self._parser.send(h11.Data(data=body)) if body else b""
         self._parser.send(h11.EndOfMessage())
