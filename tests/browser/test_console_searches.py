@@ -70,3 +70,31 @@ async def test_a_secret_that_was_never_copied_can_be_replaced(tmp_path):
         await follow(it.tab, "Replace the new secret")
         assert (await read_env(it.tab))["APP_SECRET"] != lost
         assert (await it.api.get("apps/shop")).json()["has_old_secret"]
+
+
+async def test_a_secret_that_someone_else_has_replaced_is_not_shown_or_relied_on(tmp_path):
+    async with console(tmp_path) as it:
+        await it.open("app?id=shop&part=setup")
+        await it.tab.run("window.confirm = () => true; 0")
+        await follow(it.tab, "Rotate the secret")
+        secret = (await read_env(it.tab))["APP_SECRET"]
+        (await it.api.post("apps/shop", json={"name": "Renamed"})).raise_for_status()
+        await it.tab.until(f"{shows('Renamed', 'h1')} && {shows(secret)}")
+        (await it.api.post("apps/shop", json={"rotate": True, "keep_old_secret": True})).raise_for_status()
+        await it.tab.until(shows("Someone else has replaced the secret"))
+        assert not await it.tab.run(f"{shows(secret)} || {shows('Copy the secret now')}")
+        await follow(it.tab, "Drop the old secret")
+        await it.tab.until(shows("so nothing was changed"))
+        assert (await it.api.get("apps/shop")).json()["has_old_secret"]
+        await follow(it.tab, "Replace the new secret")
+        await it.tab.until(shows("Copy the secret now"))
+        await follow(it.tab, "Drop the old secret")
+        await it.tab.until(shows("The old secret was dropped.", "#news"))
+
+
+async def test_a_search_without_results_says_that_names_are_case_sensitive(tmp_path):
+    async with console(tmp_path) as it:
+        for view in ("keys", "channels", "clients", "app?id=shop&part=streams", "app?id=shop&part=channels"):
+            await it.open(view)
+            await fill(it.tab, "#search", "ANSWER")
+            await it.tab.until(shows("Names are case-sensitive."))

@@ -30,6 +30,7 @@ TOKEN = "пароль-for-operators"
 CONFIG = f'{KEEP_EVERYTHING}\n[admin]\noperator_token = "{TOKEN}"\n'
 SNOWFLAKE = "1541815603606036480-0"
 NO_APP = "There is no such app"
+UNAVAILABLE = "This information is unavailable"
 # The address of each view, what it shows of the data, and what it shows once its subject is deleted.
 VIEWS = {
     "cluster": ("The node is up.", None),
@@ -196,13 +197,65 @@ async def freeze_the_node_of_a_subscriber(it: Console) -> None:
             await look(it.tab, "incomplete")
             assert "3" in (await it.api.get("channels")).json()["silent"]
             await it.open("channels?match=news")
-            await it.tab.until(f"{shows('No channel has')} && {shows('No information from node 3')}")
+            await it.tab.until(f"{shows(UNAVAILABLE)} && {shows('No information from node 3')}")
         await it.tab.until(f"{shows('1 subscriber')} && {IS_CURRENT}")  # the slow search does not delay the next one
 
 
 async def test_a_view_names_the_nodes_that_are_missing_from_it(tmp_path: Path) -> None:
     async with console(tmp_path, 3) as it:
         await freeze_the_node_of_a_subscriber(it)
+
+
+# Views that would say that something does not exist, if their data were current and complete.
+EMPTY_VIEWS = (
+    "key?key=fresh",
+    "keys?match=fresh",
+    "channel?channel=fresh",
+    "message?channel=fresh&id=1-0",
+    "channels?match=fresh",
+    "groups",
+    "clients?match=fresh",
+    "app?id=shop&part=channels",
+    "app?id=shop&part=connections",
+    "app?id=shop&part=streams&match=fresh",
+    "app?id=shop&part=streams&stream=fresh",
+)
+
+
+async def test_a_node_without_a_quorum_marks_its_data_and_denies_nothing(tmp_path: Path) -> None:
+    is_marked = shows("The data in this view may be missing or out of date.", "#freshness")
+    async with console(tmp_path, 3) as it:
+        first, second, third = it.cluster.nodes
+        await it.redis.set("stock", "before")
+        assert "outdated" not in (await it.api.get("key?key=stock")).json()
+        with frozen(second), frozen(third):
+            await it.tab.until(shows("This node cannot accept messages."))
+            for address, data in (("key?key=stock", "before"), ("groups?stream=jobs&group=workers", "ann")):
+                await it.open(address)
+                await it.tab.until(f"{shows(data)} && {is_marked}")
+            for address in EMPTY_VIEWS:
+                await it.open(address)
+                await it.tab.until(f"{shows(UNAVAILABLE)} && {shows('No information from node 2, node 3')}")
+            await it.open("drops")
+            await it.tab.until(shows("Dropped messages", "h1"))
+            await it.open("cluster")
+            await it.tab.until(
+                f"{shows('No information from node 2, node 3')} && document.querySelector('.findings') !== null"
+            )
+            assert await it.tab.run("freshness.innerText.match(/No information.*/g)") == [
+                "No information from node 2, node 3: no answer in time."
+            ]
+
+        await it.cluster.wait_ready()
+        await first.kill()
+        async with it.cluster.connect() as bus:
+            await bus.publish("fresh", b"missed")
+        with frozen(second), frozen(third):
+            await first.start()
+            for address in ("channel?channel=fresh", "key?key=fresh", "channel?channel=fresh"):
+                await it.open(address)
+                await it.tab.until(f"{shows(UNAVAILABLE)} && {is_marked}")
+        await it.tab.until(f"{shows('missed')} && {IS_CURRENT}")
 
 
 async def publish_while_streams_are_on_disk(it: Console) -> None:

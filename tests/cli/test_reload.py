@@ -11,6 +11,7 @@ import redis
 
 from riverbus.cli.serve import _reload_at_signal
 from riverbus.runtime.config.config import ConfigError, load
+from tests.kit.cluster import operate, running
 from tests.kit.processes import free_listeners, read_line, riverbus, serving
 from tests.kit.waiting import until
 
@@ -88,3 +89,16 @@ async def test_an_internal_error_of_a_reload_does_not_reach_the_event_loop():
     finally:
         loop.remove_signal_handler(signal.SIGHUP)
     assert not unhandled
+
+
+async def test_a_file_that_has_become_empty_is_not_reloaded(tmp_path):
+    async with running(tmp_path, 1, config="# no settings yet") as cluster:
+        [node] = cluster.nodes
+        file = tmp_path / "riverbus.toml"
+        await operate(node, "config", "reload")
+        file.write_text(f'[[app]]\nid = "5"\nkey = "shop-key"\nsecret = "{"s" * 32}"\n')
+        await operate(node, "config", "reload")
+        for text in ("", "# a comment\n[history]\n"):
+            file.write_text(text)
+            assert "has no settings, although it had some before" in await operate(node, "config", "reload", code=1)
+        assert "shop-key" in await operate(node, "app", "list")

@@ -120,11 +120,13 @@ def serve(
 def _configured(file: Path | None, flags: dict[str, Any], is_edge: bool) -> tuple[Config, Callable[[], Config]]:
     """The configuration, and a function that reads it again. Sets up the log. Ends the command if it has an error."""
     from riverbus.runtime.admin import logs
-    from riverbus.runtime.config.config import ConfigError, edge_problems, load, node_problems
+    from riverbus.runtime.config.config import ConfigError, FileReader, edge_problems, load, node_problems
     from riverbus.runtime.config.warnings import edge_warnings, node_warnings
 
+    check, reader = edge_problems if is_edge else node_problems, FileReader()
+
     def read() -> Config:
-        return load(file, _given(flags), check=edge_problems if is_edge else node_problems, prepares_volume=not is_edge)
+        return load(file, _given(flags), check=check, prepares_volume=not is_edge, reader=reader)
 
     def with_warnings(config: Config) -> Config:
         for warning in edge_warnings(config) if is_edge else [*node_warnings(config), *map(str, config.doubts)]:

@@ -254,6 +254,33 @@ async def test_a_change_that_is_based_on_old_settings_is_refused(tmp_path):
         assert after["settings"] == saved["settings"] | {"members": 5}
 
 
+async def test_a_change_that_is_based_on_a_replaced_secret_is_refused(tmp_path):
+    async with running(tmp_path) as site:
+        await site.post(**SHOP)
+        first = await site.post("/7", rotate=True)
+        await site.post("/7", name="a setting does not change the secret's ID")
+        replace = {"rotate": True, "keep_old_secret": True}
+        second = await site.post("/7", **replace, expected={"secret_id": first["secret_id"]})
+        for change in (replace, {"drop_old_secret": True}):
+            refusal = await site.post("/7", 409, **change, expected={"secret_id": first["secret_id"]})
+            assert "replaced by someone else" in refusal
+        assert [await site.publish(fields) for fields in (SHOP, first, second)] == [200, 401, 200]
+        await site.post("/7", drop_old_secret=True, expected={"secret_id": second["secret_id"]})
+
+
+@pytest.mark.parametrize("form", ["http://127.0.0.1:9/h?site={}", "http://ann:{}@127.0.0.1:9/h"])
+async def test_webhooks_that_differ_only_in_hidden_parts_can_be_reordered_and_deleted(tmp_path, form):
+    urls = [form.format(hidden) for hidden in ("hidden-a", "hidden-b")]
+    async with running(tmp_path) as site:
+        shown = (await site.post(**SHOP, webhooks=urls))["settings"]["webhooks"]
+        assert "hidden" not in str(shown)
+        for kept in ([1, 0], [1]):
+            await site.post("/7", webhooks=[shown[at] for at in kept])
+            assert [it.url for it in site.node.engine.pusher.by_id["7"].webhooks] == [urls[at] for at in kept]
+        assert "in full" in await site.post("/7", 400, webhooks=[shown[0]])
+        assert "in full" in await site.post("/7", 400, webhooks="http://***@127.0.0.1:9/h?site=new")
+
+
 async def test_nothing_shows_a_secret_and_a_shown_webhook_keeps_its_password(tmp_path) -> None:
     wrong = (
         ({"secret": "too-short-pw"}, "secret: must have 16"),

@@ -4,6 +4,7 @@ import { appLink, appPath, empty, withValues } from './app-parts.js'
 import { asText } from './app-record.js'
 import { h } from './dom.js'
 import { count, duration, many, processName } from './figures.js'
+import { absent } from './freshness.js'
 import { link } from './page.js'
 
 const TYPING_MS = 250
@@ -46,8 +47,8 @@ export function channelsPart(page, shown) {
     state.found && [
       counted(state.found.count, state.found.channels, 'occupied channel'),
       h('div', { class: 'rows occupied' }, state.found.channels.map(row)),
-      !state.found.count && (state.asked
-        ? empty('No occupied channel has this prefix', 'Type the name from the beginning, including any private- or presence- prefix.')
+      !state.found.count && absent({ silent: shown.app?.uncounted, outdated: state.found.outdated }, state.asked
+        ? empty('No occupied channel has this prefix', 'Type the name from the beginning, including any private- or presence- prefix. Names are case-sensitive.')
         : empty('No channel is occupied', 'A channel is listed while a client is subscribed. If a channel is missing, look for a refusal in ', h('a', { href: appLink(shown.id) }, 'the log'), '.')),
     ],
   ]
@@ -77,13 +78,13 @@ export function connectionsPart(page, shown) {
   return () => [
     state.search('User, member or socket ID'),
     connectionList(shown.id, state, state.asked
-      ? empty('No client with this ID is connected', 'Type the complete ID. A connection has a user once it has signed in, presented a token or joined a presence channel.')
+      ? empty('No client with this ID is connected', 'Type the complete ID, which is case-sensitive. A connection has a user once it has signed in, presented a token or joined a presence channel.')
       : empty('No client is connected', 'Open your page. If its connection does not appear here, ', log, ' shows whether it was refused.')),
   ]
 }
 
 const connectionList = (id, { found }, nobody) => found && [
-  counted(found.count, found.connections, 'connection', 'newest') || nobody,
+  counted(found.count, found.connections, 'connection', 'newest') || absent(found, nobody),
   h('div', { class: 'rows connections' }, found.connections.map((each) => connection(id, each))),
 ]
 

@@ -43,7 +43,7 @@ const GROUPS = {
   },
 }
 const WEBHOOK = {
-  url: ['URL', 'credentials and query parameters are shown as ***, and are preserved when you save'],
+  url: ['URL', 'credentials and query parameters are shown as ***, and are preserved unless you edit the URL'],
   events: ['Events', 'such as member_*, client_event'],
   channels: ['Channels', 'a glob pattern'],
   batch: ['Events per request'],

@@ -1,6 +1,7 @@
 // What a backend and a page need to use an app, and the rotation of its secret.
 //
-// A node tells a secret once, in its answer to the change. It is kept in a variable until this view is left.
+// A node tells a secret once, in its answer to the change. It is kept in a variable until this view is left, and
+// is shown only while it is the app's secret.
 
 import { post } from './api.js'
 import { appLink, appPath, confirmed, problems, readOnly } from './app-parts.js'
@@ -64,9 +65,9 @@ export function reveal(app) {
 }
 
 export function setupPart(page, shown) {
-  let secret = null
+  let own = null // the answer that told this view a secret
   if (revealed?.id === shown.id) {
-    secret = revealed.secret
+    own = revealed
     shown.update(revealed)
     confirmed(revealed.has_old_secret ? 'The app has a new secret.' : 'The app was added.', revealed)
   }
@@ -75,9 +76,11 @@ export function setupPart(page, shown) {
   let [chosen] = Object.keys(SNIPPETS)
   let reasons = []
 
-  const change = (question, given, then) => async () => {
+  /** The node refuses the change unless it still has the secret of `basis`, or else that of the app as it is shown. */
+  const change = (question, given, then, basis = null) => async () => {
+    const expected = { secret_id: (basis ?? shown.app).secret_id }
     if (!confirm(question)) return
-    reasons = await page.reasons(async () => then(await post(appPath(shown.id), given)))
+    reasons = await page.reasons(async () => then(await post(appPath(shown.id), { ...given, expected })))
     shown.draw()
   }
   const rotate = change('Generate a new secret? The current secret remains valid until you drop it.', { rotate: true }, reveal)
@@ -86,17 +89,19 @@ export function setupPart(page, shown) {
   const drop = change('Drop the old secret? Backends that still use it will be rejected.', { drop_old_secret: true }, (app) => {
     shown.update(app)
     confirmed('The old secret was dropped.', app)
-  })
+  }, own) // the operator relies on the backends having the secret that was shown here
 
   return () => {
     const { app } = shown
     if (!app) return null
+    const secret = own && own.secret_id === app.secret_id ? own.secret : null
     const known = secret ?? (app.source === 'built-in' ? BUILT_IN_SECRET : null)
     const snippet = SNIPPETS[chosen]({ ...app, ...placeOf(app.http), secret: known ?? 'your-secret' })
     return h('div', { class: 'setup' },
       h('section', { class: 'stack' },
         h('h2', {}, 'Credentials'),
         secret && h('p', { class: 'notice', role: 'status' }, h('b', {}, 'Copy the secret now.'), ' It is not shown again once you leave this page.'),
+        own && !secret && h('p', { class: 'notice refused', role: 'alert' }, h('b', {}, 'Someone else has replaced the secret that was shown here.'), ' Do not use it.'),
         h('dl', { class: 'credentials' }, credential('ID', app.id), credential('Key', app.key), credential('Secret', known), credential('Streams', app.streams)),
         readOnly(app) || rotation(app, rotate, replace, drop),
         problems(reasons)),

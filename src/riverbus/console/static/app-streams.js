@@ -4,6 +4,7 @@ import { polled } from './app-clients.js'
 import { appLink, appPath, empty, withValues } from './app-parts.js'
 import { h } from './dom.js'
 import { bytes, count, duration, many, processName } from './figures.js'
+import { absent } from './freshness.js'
 import { link } from './page.js'
 import { SCAN_PAGE, inline, name, scan } from './stored.js'
 
@@ -66,7 +67,7 @@ export function streamsPart(page, shown) {
 
   function results() {
     if (found.hasFailed) return pager('')
-    if (!found.rows.length && !found.next && !cursor) return noStreams(shown.app, match)
+    if (!found.rows.length && !found.next && !cursor) return absent(found, noStreams(shown.app, match))
     return [
       pager(summary(found, cursor)),
       h('div', { class: 'rows streams' }, found.rows.map((each) => row(id, each))),
@@ -98,7 +99,7 @@ function summary({ rows, next, isSearching }, cursor) {
 }
 
 const noStreams = (app, match) => empty(match ? 'No stream has this in its name' : 'This app has no streams',
-  'A stream is created by a writer, a PUT request, or an XADD to a key that begins with ',
+  match && 'Names are case-sensitive. ', 'A stream is created by a writer, a PUT request, or an XADD to a key that begins with ',
   app ? h('code', {}, app.settings.stream_prefix ?? `${app.settings.prefix}stream:`) : 'the app’s stream prefix')
 
 const row = (id, stream) => h('a', { class: 'row', key: stream.name, href: appLink(id, { part: 'streams', stream: stream.name }) },
@@ -119,10 +120,10 @@ function oneStream(page, shown) {
     found.writer?.end && h('p', {}, (found.writer.attempt ? ENDS : ENDS_WITHOUT_WRITER)[found.writer.end]),
     found.text && h('div', { class: 'payload answer-text', tabindex: 0, role: 'region', 'aria-label': 'Text of the stream' }, found.text),
     found.text && found.is_text_cut && h('p', { class: 'soft' }, 'Only the beginning of the text is shown.'),
-    h('p', { class: 'soft' }, found.reader_count ? `${many(found.reader_count, 'live reader')}.` : 'No live readers.',
+    h('p', { class: 'soft' }, found.reader_count ? `${many(found.reader_count, 'live reader')}.` : absent({ silent: found.silent }, 'No live readers.'),
       found.readers.length < found.reader_count && ` Showing ${count(found.readers.length)} of them.`),
     h('div', { class: 'rows readers' }, found.readers.map((each) => reader(id, each))),
-    h('div', { class: 'pager' }, h('p', { class: 'soft' }, found.entries.length ? 'Messages, newest first.' : 'No messages.'),
+    h('div', { class: 'pager' }, h('p', { class: 'soft' }, found.entries.length ? 'Messages, newest first.' : absent({ outdated: found.outdated }, 'No messages.')),
       cursor && h('a', { href: to() }, 'Newest'),
       found.next && h('a', { href: to({ cursor: found.next }) }, 'Older')),
     h('div', { class: 'rows appended' }, found.entries.map((each) => message(found.name, each))),
@@ -130,7 +131,7 @@ function oneStream(page, shown) {
 
   return () => [
     h('div', { class: 'title' }, h('h2', { class: 'name' }, name(stream)), h('p', { class: 'links' }, h('a', { href: appLink(id, { stream }) }, 'View log'))),
-    state.found && (state.found.type === 'stream' ? contents(state.found) : missing(state.found)),
+    state.found && (state.found.type === 'stream' ? contents(state.found) : absent({ outdated: state.found.outdated }, missing(state.found))),
   ]
 }
 

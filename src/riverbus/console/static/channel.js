@@ -4,6 +4,7 @@ import { post } from './api.js'
 import { bars } from './charts.js'
 import { h } from './dom.js'
 import { after, bytes, count, duration, isTime, many, rate, time, timeOrId } from './figures.js'
+import { absent } from './freshness.js'
 import { link, say } from './page.js'
 
 const SLOTS = 120
@@ -13,7 +14,7 @@ const NO_LIMIT = 2 ** 60
 
 export function channel(page) {
   const name = page.given.channel ?? ''
-  const view = { nodes: {}, silent: {}, messages: [], next: null, times: null, isLive: !page.given.before, text: page.given.text ?? '', typed: page.given.text ?? '', skipped: 0, added: null }
+  const view = { nodes: {}, silent: {}, outdated: null, history: {}, messages: [], next: null, times: null, isLive: !page.given.before, text: page.given.text ?? '', typed: page.given.text ?? '', skipped: 0, added: null }
   let typing
   let unanswered = null // the last read, until it has succeeded: { before, isMore, hasFailed }
 
@@ -30,7 +31,7 @@ export function channel(page) {
     if (request !== unanswered) return // answers may overtake each other: only that of the last read is shown
     unanswered = null
     view.messages = isMore ? [...view.messages, ...answer.messages] : answer.messages
-    Object.assign(view, { next: answer.next, added: answer.added, times: isMore ? view.times : answer.times })
+    Object.assign(view, { history: answer, next: answer.next, added: answer.added, times: isMore ? view.times : answer.times })
     draw()
   }
 
@@ -46,7 +47,7 @@ export function channel(page) {
     view.skipped = answer.next ? Math.max(1, more - answer.messages.length) : 0 // an erased one was not passed over
     view.messages = view.skipped ? answer.messages : [...answer.messages, ...view.messages].slice(0, 2 * PAGE)
     if (view.skipped) view.next = answer.messages.at(-1)?.id ?? null
-    Object.assign(view, { added: answer.added, times: answer.times })
+    Object.assign(view, { history: answer, added: answer.added, times: answer.times })
     draw()
   }
 
@@ -88,7 +89,7 @@ export function channel(page) {
     page.draw(
       h('p', { class: 'path' }, h('a', { href: link('channels') }, 'Channels')),
       h('h1', { class: 'name' }, name),
-      one && h('p', { class: 'soft' }, facts(one, reports, view.silent)),
+      one && h('p', { class: 'soft' }, facts(one, reports, view)),
       h('div', { class: 'sides' },
         h('section', { class: 'history' },
           h('div', { class: 'head' }, h('h2', {}, 'History'),
@@ -99,7 +100,7 @@ export function channel(page) {
           view.times && isTime(view.times.first_ms) && isTime(view.times.last_ms) && scrubber(view.times, jump),
           view.skipped > 0 && h('p', { class: 'soft' }, `Messages arrive too quickly to show them all: ${count(view.skipped)} were skipped.`),
           h('div', { class: 'rows messages' }, view.messages.map((message) => line(name, message))),
-          !view.messages.length && h('p', { class: 'soft' }, unanswered ? view.text && 'Searching …' : view.text ? view.next ? 'None of the messages searched so far matches.' : 'No message matches.' : view.isLive ? 'The channel has no retained messages.' : 'There are no earlier messages.'),
+          !view.messages.length && h('p', { class: 'soft' }, unanswered ? view.text && 'Searching …' : absent(view.history, view.text ? view.next ? 'None of the messages searched so far matches.' : 'No message matches.' : view.isLive ? 'The channel has no retained messages.' : 'There are no earlier messages.')),
           view.next && h('button', { type: 'button', class: 'plain', onclick: () => page.attempt(() => read(view.next, true)) }, view.text ? 'Search further back' : 'Older messages')),
         h('aside', {},
           h('form', { class: 'publish', onsubmit: publish },
@@ -115,8 +116,8 @@ export function channel(page) {
   page.attempt(() => read(page.given.before ?? null)).then(() => page.every(1000, follow))
   draw()
   page.every(2000, async () => {
-    const { nodes, silent } = await page.ask('api/channel', { channel: name })
-    Object.assign(view, { nodes, silent })
+    const { nodes, silent, outdated } = await page.ask('api/channel', { channel: name })
+    Object.assign(view, { nodes, silent, outdated })
     const gone = Math.max(...Object.values(view.nodes).map((node) => node.added - node.messages)) // erased, or too old
     if (gone !== view.gone && view.isLive && !view.text) await read()
     else draw()
@@ -124,10 +125,10 @@ export function channel(page) {
   })
 }
 
-function facts(one, reports, silent) {
+function facts(one, reports, { silent, outdated }) {
   const listening = reports.reduce((sum, node) => sum + node.listeners, 0)
   return [
-    one.messages ? `Retains ${many(one.messages, 'message')} (${bytes(one.bytes)}), and receives ${rate(one.rate)} per second. ` : 'No messages are retained. ',
+    one.messages ? `Retains ${many(one.messages, 'message')} (${bytes(one.bytes)}), and receives ${rate(one.rate)} per second. ` : outdated ? 'The number of messages is unknown. ' : 'No messages are retained. ',
     listening ? `${many(listening, 'subscription')} on ${many(reports.filter((node) => node.listeners).length, 'node')}.`
       : Object.keys(silent).length ? 'The number of subscribers is unknown.' : 'No subscribers.',
   ]

@@ -3,6 +3,7 @@
 import { namePattern } from './api.js'
 import { h } from './dom.js'
 import { ago, bytes, count, isTime, many, rate } from './figures.js'
+import { absent } from './freshness.js'
 import { link } from './page.js'
 
 const ORDERS = { latest: 'newest message first', messages: 'most messages first', bytes: 'largest first', name: 'by name' }
@@ -49,8 +50,9 @@ export function channels(page) {
   page.every(3000, poll, 150) // a search may read the disk
 }
 
-function summary({ count: all, channels: shown }, match) {
-  if (!all) return match ? `No channel has “${match}” in its name.` : 'There are no channels yet. Publishing a message creates one.'
+function summary(found, match) {
+  const { count: all, channels: shown } = found
+  if (!all) return absent(found, match ? `No channel has “${match}” in its name. Names are case-sensitive.` : 'There are no channels yet. Publishing a message creates one.')
   const what = match ? `${many(all, 'channel')} ${all === 1 ? 'matches' : 'match'}` : many(all, 'channel')
   return shown.length < all ? `${what}. Showing the first ${count(shown.length)}.` : `${what}.`
 }

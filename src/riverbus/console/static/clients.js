@@ -4,6 +4,7 @@ import { post } from './api.js'
 import { tone } from './charts.js'
 import { h } from './dom.js'
 import { bytes, count, duration, many, rate } from './figures.js'
+import { absent } from './freshness.js'
 import { link, say } from './page.js'
 
 const SORTS = { delivered_bytes: 'most received', published_bytes: 'most published', unread_bytes: 'most unread', late: 'lagging' }
@@ -15,10 +16,10 @@ export function clients(page) {
 
   async function poll() {
     const asked = { ...(match && { match }), ...(sort === 'late' ? { late: 1 } : { sort }), limit: 100 }
-    const { nodes } = await page.ask('api/clients', asked)
+    const { nodes, silent } = await page.ask('api/clients', asked)
     const all = Object.entries(nodes).flatMap(([node, report]) => report.clients.map((client) => ({ ...client, node })))
     const weight = sort === 'late' ? (client) => -(client.late?.left_s ?? Infinity) : (client) => client[sort]
-    found = { clients: all.sort((a, b) => weight(b) - weight(a)), count: Object.values(nodes).reduce((sum, report) => sum + report.count, 0) }
+    found = { silent, clients: all.sort((a, b) => weight(b) - weight(a)), count: Object.values(nodes).reduce((sum, report) => sum + report.count, 0) }
     draw()
   }
   function change(wait) {
@@ -53,8 +54,8 @@ export function clients(page) {
   page.every(2000, poll)
 }
 
-function summary({ clients: shown, count: all }, match, sort) {
-  if (!all) return sort === 'late' ? 'No client is behind.' : match ? 'No client matches.' : 'No client is connected.'
+function summary({ clients: shown, count: all, silent }, match, sort) {
+  if (!all) return absent({ silent }, sort === 'late' ? 'No client is behind.' : match ? 'No client matches. Names are case-sensitive.' : 'No client is connected.')
   return `${many(all, 'client')}${sort === 'late' ? (all === 1 ? ' is behind' : ' are behind') : ''}.${shown.length < all ? ` Showing the first ${count(shown.length)}.` : ''}`
 }
 

@@ -2,6 +2,7 @@
 
 import { h } from './dom.js'
 import { count, duration, many } from './figures.js'
+import { isReliable } from './freshness.js'
 import { link } from './page.js'
 
 const REASONS = {
@@ -49,7 +50,7 @@ const REASONS = {
 export function drops(page) {
   let before = null
   page.every(2000, async () => {
-    const { nodes } = await page.ask('api/status')
+    const { nodes, silent } = await page.ask('api/status')
     const gaps = page.rights.may_operate ? Object.values((await page.ask('api/gaps')).nodes).flat() : []
     const found = {}
     for (const [node, status] of Object.entries(nodes)) {
@@ -63,7 +64,7 @@ export function drops(page) {
     const reasons = Object.keys(sums).sort((a, b) => sums[b] - sums[a])
     before ??= sums
     page.draw(
-      h('h1', {}, reasons.length ? 'Dropped messages and connections' : 'Nothing was dropped'),
+      h('h1', {}, reasons.length || !isReliable({ silent }) ? 'Dropped messages and connections' : 'Nothing was dropped'),
       h('p', { class: 'soft' }, reasons.length
         ? 'Counted since each node started. Clients that missed something were notified or disconnected.'
         : 'The responding nodes and their edges have not dropped any message or connection since they started.'),

@@ -7,7 +7,20 @@ const SLOW_MS = 3000 // longer than a node waits for a silent peer
 const OLD_MS = 10_000 // longer than the interval of any poll
 
 const warning = (text) => h('p', { class: 'notice refused' }, text)
-const hasTrouble = ({ failure, silent }) => Boolean(failure) || Object.keys(silent).length > 0
+const hasTrouble = (source) => Boolean(source.failure) || !isReliable(source)
+
+/** Returns the reason for each process that is missing from an answer. Some answers list only the names. */
+const silentIn = ({ silent = {} }) => (Array.isArray(silent) ? Object.fromEntries(silent.map((name) => [name, 'no answer in time'])) : silent)
+
+/** True if an answer is both current and complete. */
+export const isReliable = (answer) => !answer.outdated && Object.keys(silentIn(answer)).length === 0
+
+/** Returns `claim`, a text or an element that says that something does not exist, but only if `answer` proves it. */
+export function absent(answer, claim) {
+  if (isReliable(answer)) return claim
+  const text = 'This information is unavailable, because the data is incomplete or out of date.'
+  return typeof claim === 'string' ? text : h('p', { class: 'soft' }, text)
+}
 
 export class Freshness {
   recoveries = 0 // how often a complete answer has followed a failure or an incomplete answer
@@ -28,7 +41,7 @@ export class Freshness {
     }
     try {
       const answer = await request
-      record({ readAt: Date.now(), silent: answer.silent ?? {} })
+      record({ readAt: Date.now(), silent: silentIn(answer), outdated: answer.outdated })
       return answer
     } catch (error) {
       record({ failure: error.message })
@@ -42,11 +55,17 @@ export class Freshness {
     const silent = Object.assign({}, ...sources.map((source) => source.silent))
     return [
       this.hasCrashed && warning('The console has failed, so this view may be incomplete or out of date. Reload the page.'),
+      outdated(sources),
       delay(sources),
       [...new Set(Object.values(silent))].map((reason) => h('p', { class: 'notice' },
         `This view may be incomplete. No information from ${processNames(Object.keys(silent).filter((name) => silent[name] === reason))}: ${reason}.`)),
     ]
   }
+}
+
+function outdated(sources) {
+  const reason = sources.find((source) => source.outdated)?.outdated
+  return reason && warning(`${sentence(reason)} The data in this view may be missing or out of date.`)
 }
 
 /** Says why data is missing or old, and how old it is. */

@@ -3,17 +3,18 @@
 import { post } from './api.js'
 import { h } from './dom.js'
 import { count, duration, many } from './figures.js'
+import { absent } from './freshness.js'
 import { link, say } from './page.js'
 
 export const groups = (page) => (page.given.stream ? one(page) : all(page))
 
 function all(page) {
   page.every(2000, async () => {
-    const { nodes } = await page.ask('api/groups')
-    const found = Object.values(nodes).flat().sort((a, b) => b.pending + (b.lag ?? 0) - a.pending - (a.lag ?? 0))
+    const answer = await page.ask('api/groups')
+    const found = Object.values(answer.nodes).flat().sort((a, b) => b.pending + (b.lag ?? 0) - a.pending - (a.lag ?? 0))
     page.draw(
       h('h1', {}, 'Consumer groups'),
-      !found.length && h('p', { class: 'soft' }, 'No consumer group was found. Create one with XGROUP CREATE.'),
+      !found.length && h('p', { class: 'soft' }, absent(answer, 'No consumer group was found. Create one with XGROUP CREATE.')),
       h('div', { class: 'rows groups' }, found.map((group) =>
         h('a', { class: 'row', key: `${group.database} ${group.stream} ${group.group}`, href: link('groups', { stream: group.stream, group: group.group, database: group.database }) },
           h('span', { class: 'name' }, group.group, h('small', {}, ` of ${group.stream}`, group.database > 0 && ` in database ${group.database}`)),
@@ -42,13 +43,14 @@ function one(page) {
   }
 
   async function poll() {
-    const { consumers, pending } = await page.ask('api/group', { stream, database, group })
+    const answer = await page.ask('api/group', { stream, database, group })
+    const { consumers, pending } = answer
     page.draw(
       h('p', { class: 'path' }, h('a', { href: link('groups') }, 'Consumer groups')),
       h('h1', { class: 'name' }, group),
       h('p', { class: 'soft' }, 'reads ', isLinked ? h('a', { href: link('channel', { channel: stream }) }, stream) : `${stream} in database ${database}`),
       h('h2', {}, 'Consumers'),
-      !consumers.length && h('p', { class: 'soft' }, 'None yet.'),
+      !consumers.length && h('p', { class: 'soft' }, absent(answer, 'None yet.')),
       h('div', { class: 'rows entries' }, consumers.map((each) => h('div', { class: 'row', key: each.name },
         h('span', { class: 'name' }, each.name),
         h('span', {}, `${count(each.pending)} pending`),

@@ -2,6 +2,7 @@
 
 import { h } from './dom.js'
 import { bytes, count, duration, isTime, many, time, timeOf } from './figures.js'
+import { absent } from './freshness.js'
 import { link } from './page.js'
 import { TYPES, answerOf, fact, inline, large, length, name, small } from './stored.js'
 
@@ -49,7 +50,7 @@ export function key(page) {
         h('button', { type: 'button', class: 'plain', onclick: read }, 'Refresh')),
       h('h1', { class: 'name of-key' }, name(wanted)),
       found?.hasFailed && cursor && h('p', {}, h('a', { href: to() }, 'First page')),
-      found?.type === 'none' && h('p', {}, 'There is no such key. It may have expired, or been deleted or evicted.'),
+      found?.type === 'none' && h('p', {}, absent(found, 'There is no such key. It may have expired, or been deleted or evicted.')),
       found?.type in TYPES && [facts(found, database), contents()])
   }
 
@@ -74,8 +75,9 @@ function facts(found, database) {
 }
 
 /** Which part of the key this page has. */
-function extent({ type, length: all, start, value, elements, entries, next }) {
-  if (entries) return entries.length ? `${many(entries.length, 'entry', 'entries')}${entries.length > 1 ? ', newest first' : ''}.` : 'No entries.'
+function extent(found) {
+  const { type, length: all, start, value, elements, entries, next } = found
+  if (entries) return entries.length ? `${many(entries.length, 'entry', 'entries')}${entries.length > 1 ? ', newest first' : ''}.` : absent(found, 'No entries.')
   const size = value ? value.shown : elements.length
   const kind = value?.hex ? 'Binary data. ' : type === 'zset' ? 'Lowest score first. ' : ''
   if (!start && !next) return kind

@@ -4,6 +4,7 @@ import { namePattern } from './api.js'
 import { cache } from './cache.js'
 import { h } from './dom.js'
 import { bytes, count, duration, many } from './figures.js'
+import { absent } from './freshness.js'
 import { link } from './page.js'
 import { SCAN_PAGE, TYPES, length, name, scan } from './stored.js'
 
@@ -62,12 +63,13 @@ export function keys(page) {
   search()
 }
 
-function summary({ rows, next, isSearching }, { match, type, database, cursor }) {
+function summary(found, { match, type, database, cursor }) {
+  const { rows, next, isSearching } = found
   if (isSearching) return `Searching … ${many(rows.length, 'key')} so far.`
   if (rows.length) return `${many(rows.length, 'key')}${next ? ' on this page. Keys are sorted only within each page' : cursor ? ' on the last page' : ''}.`
   if (next) return 'No key matches so far, but the search is not complete.'
-  if (cursor) return 'There are no more keys.'
-  return match || type ? 'No key matches.' : `Database ${database} has no keys.`
+  if (cursor) return absent(found, 'There are no more keys.')
+  return absent(found, match ? 'No key matches. Names are case-sensitive.' : type ? 'No key matches.' : `Database ${database} has no keys.`)
 }
 
 const row = (key, database) => h('a', { class: 'row', key: key.name, href: link('key', { key: key.name, database }) },

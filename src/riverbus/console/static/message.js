@@ -3,13 +3,14 @@
 import { copyButton } from './copy.js'
 import { h } from './dom.js'
 import { after, bytes, timeOrId } from './figures.js'
+import { absent, isReliable } from './freshness.js'
 import { timeline } from './timeline.js'
 import { link } from './page.js'
 
 export function message(page) {
   const { channel, id } = page.given
   if (!channel || !/^\d+-\d+$/.test(id ?? '')) return page.draw(h('p', {}, 'This URL does not identify a message.'))
-  const view = { message: undefined, timeline: null }
+  const view = { message: undefined, history: null, timeline: null }
 
   function draw() {
     const { message: found } = view
@@ -17,7 +18,7 @@ export function message(page) {
       h('p', { class: 'path' }, h('a', { href: link('channels') }, 'Channels'), ' / ', h('a', { href: link('channel', { channel, before: after(id) }) }, channel)),
       h('h1', {}, timeOrId(id)),
       h('p', { class: 'soft' }, h('code', {}, id), found && `, ${bytes(found.bytes)}, by ${{ publish: 'PUBLISH', spublish: 'SPUBLISH', xadd: 'XADD' }[found.kind]}`),
-      found === null && h('p', {}, 'This message is no longer retained, or never existed in this channel.'),
+      found === null && h('p', {}, absent(view.history, 'This message is no longer retained, or never existed in this channel.')),
       found && h('section', {},
         h('div', { class: 'head' }, h('h2', {}, 'Content'), found.fields ? null : copyButton(found.text, 'the message')),
         found.fields
@@ -28,9 +29,10 @@ export function message(page) {
       view.timeline && h('section', {}, h('h2', {}, 'Timeline'), timeline(view.timeline)))
   }
 
-  page.every(2000, async () => { // until the node has answered: it can't during an election
-    if (view.message !== undefined) return
-    const { messages } = await page.ask('api/history', { channel, before: after(id), limit: 1 })
+  page.every(2000, async () => { // until the node has a current answer: it has none during an election
+    if (view.history && isReliable(view.history)) return
+    view.history = await page.ask('api/history', { channel, before: after(id), limit: 1 })
+    const { messages } = view.history
     view.message = messages[0]?.id === id ? messages[0] : null
     draw()
   })

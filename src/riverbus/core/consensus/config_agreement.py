@@ -32,6 +32,7 @@ from riverbus.core.model.rules import (
     ChannelRule,
     DiskCapacity,
     Rules,
+    is_cache_rule,
     rules_from_bytes,
     rules_to_bytes,
 )
@@ -210,15 +211,35 @@ class ConfigAgreement:
         elif self.rules is None:
             if self.is_complete:
                 found["channel rules"] = (
-                    "no majority of the nodes has the same [history], [[channel]] and limits.retained in its "
+                    f"no majority of the nodes has the same {self._differing_sources(self._voters_statements)} in its "
                     "configuration: the previous channel rules remain in effect"
                 )
         elif not self.rules.is_configured_as(self.own_rules):
+            most = next(each for each in self._voters_statements if each and self._rules_in(each) == self._most_stated)
             found["channel rules"] = (
-                "most nodes have a different [history], [[channel]] or limits.retained in their configuration than "
-                "this node: the majority's settings apply"
+                f"most nodes have a different {self._differing_sources([most, self._mine])} in their configuration "
+                "than this node: the majority's channel rules apply"
             )
         return found
+
+    def _differing_sources(self, statements: Sequence[Statement | None]) -> str:
+        """Names the parts of the configuration that make these nodes' channel rules differ."""
+        first, *others = [self._sources_in(each) for each in statements if each is not None]
+        names = [name for name, value in first.items() if any(other[name] != value for other in others)]
+        return " and ".join(names) or "set of channel rules"
+
+    def _sources_in(self, statement: Statement) -> dict[str, object]:
+        """Returns what each part of a node's configuration contributes to its channel rules."""
+        rules = rules_from_bytes(self._rules_in(statement))
+        return {
+            "[history]": rules.default,
+            # The rules themselves would also differ in the values that they inherit from [history].
+            "[[channel]]": {name: text for name, text in statement.settings.items() if name.startswith("[[channel]]")},
+            "[[app]] list (each app has a rule for its cache channels)": [
+                rule.match for rule in rules.channels if is_cache_rule(rule, rules.default)
+            ],
+            "limits.retained": rules.shard_bytes_max,
+        }
 
     def _differences(self, theirs: dict[str, str]) -> list[str]:
         mine = self._mine.settings

@@ -191,8 +191,14 @@ async def remove_app(node: AdminNode, given: Given) -> AppRemoval:
 
 
 def _check_unchanged(stored: Fields, expected: Fields) -> None:
-    """Raises Refusal if a setting no longer has the value on which the caller has based a change."""
-    current = added_apps.shown(added_apps.section_of(stored))
+    """Raises Refusal if the secret or a setting no longer has the value on which the caller has based a change."""
+    section = added_apps.section_of(stored)
+    if "secret_id" in expected and expected["secret_id"] != added_apps.secret_id(section):
+        raise Refusal(
+            "the secret was replaced by someone else meanwhile, so nothing was changed: check which secret your "
+            "backends have, then load the app again"
+        )
+    current = added_apps.shown(section)
     if names := [name for name, value in current.items() if expected.get(name, value) != value]:
         problem = "was changed by someone else meanwhile, so nothing was saved: repeat your change on the new value"
         raise Refusal(*[f"{name}: {problem}" for name in names])
@@ -337,6 +343,7 @@ def _about(node: AdminNode, section: AppSection, source: str) -> AppSettings:
         "source": source,
         "enabled": section.enabled,
         "has_old_secret": section.old_secret is not None,
+        "secret_id": added_apps.secret_id(section),
         "settings": added_apps.shown(section),
         "http": _http_of(node),
         "streams": f"{_http_of(node)}/streams/{section.key}",

@@ -61,6 +61,7 @@ class Operation(NamedTuple):
     takes: Sequence[str] = ()  # the fields of a request that changes something. Any other is refused: a typing error
     nullable: Sequence[str] = ()  # the fields in which null is a value. In any other it means: not given
     is_local: bool = False  # the answer has secrets of the configuration, so only the node's own user may ask
+    reads_data: bool = False  # it reads replicated data, so its answer gets the field `outdated` if the node is cut off
 
 
 async def _reload(node: AdminNode, given: Given) -> object:
@@ -169,6 +170,7 @@ def query(
     is_alone: bool = False,
     logged: Sequence[str] = (),
     takes: Sequence[str] = (),
+    reads_data: bool = False,
 ) -> Operation:
     """An operation that asks all nodes for a report. The query says more.
 
@@ -185,7 +187,7 @@ def query(
             answer = join([msgspec.json.decode(each) for each in found["nodes"].values()], asked)
             return answer if is_alone else answer | {"silent": found["silent"]}
 
-    return Operation(method, path, carry_out, needs_operator, logged, takes)
+    return Operation(method, path, carry_out, needs_operator, logged, takes, reads_data=reads_data)
 
 
 def _first(answers: list[dict[str, object]], _: Mapping[str, str]) -> dict[str, object]:
@@ -278,22 +280,22 @@ OPERATIONS = (
     Operation("POST", "/api/apps/{app}/token", apps.make_token, logged=("user",), takes=apps.TOKEN_FIELDS),
     query("GET", "/api/status", "status", needs_operator=False),
     query("GET", "/api/pulse", "pulse", needs_operator=False),
-    query("GET", "/api/channels", "channels", join=joined_channels),
-    query("GET", "/api/channel", "channel"),
-    query("GET", "/api/history", "history", join=_first, is_alone=True),
-    query("GET", "/api/keys", "keys", join=_first, is_alone=True),
-    query("GET", "/api/key", "key", join=_first, is_alone=True),
-    query("GET", "/api/group", "group", join=_first, is_alone=True),
+    query("GET", "/api/channels", "channels", join=joined_channels, reads_data=True),
+    query("GET", "/api/channel", "channel", reads_data=True),
+    query("GET", "/api/history", "history", join=_first, is_alone=True, reads_data=True),
+    query("GET", "/api/keys", "keys", join=_first, is_alone=True, reads_data=True),
+    query("GET", "/api/key", "key", join=_first, is_alone=True, reads_data=True),
+    query("GET", "/api/group", "group", join=_first, is_alone=True, reads_data=True),
     query("POST", "/api/disconnect", "disconnect", logged=("node", "id"), takes=("node", "id")),
     Operation("POST", "/api/publish", _publish, logged=("channel",), takes=("channel", "text", "key")),
     Operation("POST", "/api/claim", _claim, logged=_CLAIM, takes=_CLAIM),
     Operation("GET", "/api/explain", _explain),
     Operation("GET", "/api/apps/{app}/log", debug.read_log),
-    Operation("GET", "/api/apps/{app}/channels", debug.list_channels),
+    Operation("GET", "/api/apps/{app}/channels", debug.list_channels, reads_data=True),
     Operation("GET", "/api/apps/{app}/members", debug.list_members),
     Operation("GET", "/api/apps/{app}/connections", debug.find_connections),
-    Operation("GET", "/api/apps/{app}/streams", debug.list_streams),
-    Operation("GET", "/api/apps/{app}/stream", debug.read_stream),
+    Operation("GET", "/api/apps/{app}/streams", debug.list_streams, reads_data=True),
+    Operation("GET", "/api/apps/{app}/stream", debug.read_stream, reads_data=True),
     Operation(
         "POST",
         "/api/apps/{app}/events",
@@ -308,7 +310,7 @@ OPERATIONS = (
     query("GET", "/api/machine", "machine", needs_operator=False),
     query("GET", "/api/clients", "clients"),
     query("GET", "/api/busiest", "busiest"),
-    query("GET", "/api/groups", "groups"),
+    query("GET", "/api/groups", "groups", reads_data=True),
     query("GET", "/api/gaps", "gaps"),
     Operation("GET", "/api/doctor", _doctor),
     Operation("GET", "/api/headroom", _headroom, needs_operator=False),
@@ -327,13 +329,30 @@ async def answer(operation: Operation, node: AdminNode, request: Request, guard:
             raise Refusal(f"there is no field {unknown[0]!r} here; the fields are: {known}", status=400)
         stated = {name: value for name, value in given.items() if value is not None or name in operation.nullable}
         given = {**request.query_params, **stated, **request.path_params}
-        result = await operation.carry_out(node, given)
+        result = await _carry_out(operation, node, given)
     except (Refusal, BusError) as error:
         refusal = error if isinstance(error, Refusal) else Refusal(str(error), status=503)
         _log_request(operation, request, given, refused=str(refusal))
         return _json(guard.shown(request, {"reasons": refusal.reasons}), refusal.status)
     _log_request(operation, request, given)
     return result if isinstance(result, Response) else _json(guard.shown(request, result))
+
+
+async def _carry_out(operation: Operation, node: AdminNode, given: Given) -> object:
+    """Runs an operation. A node that cannot catch up still reads its data for an operator, but marks the answer."""
+    outdated = await _catch_up(node) if operation.reads_data else None
+    result: Any = await operation.carry_out(node, given)
+    return result if outdated is None else result | {"outdated": outdated}
+
+
+async def _catch_up(node: AdminNode) -> str | None:
+    """Waits until this node has applied all acknowledged writes. Returns the reason if it cannot confirm that."""
+    engine = node.ready_engine()
+    try:
+        await node.turn.call(engine.await_read_index, range(len(engine.shards)))
+    except BusError as error:
+        return f"this node cannot confirm that it has the latest data: {next(iter(node.unready()), error)}"
+    return None
 
 
 def _json(value: object, status: int = 200) -> Response:

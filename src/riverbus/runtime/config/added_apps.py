@@ -11,6 +11,8 @@ No error quotes a secret or a webhook's URL.
 
 from __future__ import annotations
 
+import hmac
+from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 from urllib.parse import urlsplit
@@ -72,7 +74,7 @@ def changed(stored: Mapping[str, Any], changes: Mapping[str, Any]) -> bytes:
     section = section_of(fields, new=changes)
     stated = {name: value for name, value in _written(section, is_stored=True).items() if name in fields}
     if "webhooks" in stated:
-        _keep_hidden(stated["webhooks"], stored.get("webhooks", []))
+        _keep_hidden(stated["webhooks"], stored)
     try:
         settings = msgspec.json.encode(fields | stated, order="sorted")
         for_gateways = msgspec.msgpack.encode(read_app(settings))
@@ -91,7 +93,17 @@ def shown(section: AppSection) -> Fields:
     """All fields but the secrets, in a form that `changed` takes."""
     app = section.app()
     prefixes = {"prefix": app.prefix.decode(), "stream_prefix": app.stream_prefix.decode()}
-    return _written(section, is_stored=False) | prefixes
+    fields = _written(section, is_stored=False) | prefixes
+    masks = Counter(each["url"] for each in fields["webhooks"])
+    for each, webhook in zip(fields["webhooks"], section.webhooks, strict=True):
+        if masks[each["url"]] > 1 and _is_masked(each["url"]):
+            each["url"] = _tagged(str(webhook.url), section.secret.get_secret_value())
+    return fields
+
+
+def secret_id(section: AppSection) -> str:
+    """Identifies an app's current secret without revealing it."""
+    return _digest("secret_id", section.secret.get_secret_value())
 
 
 def _problems(section: AppSection) -> Iterator[str]:
@@ -144,11 +156,27 @@ def _masked(url: str) -> str:
     return f"{parts.scheme}://{at and _HIDDEN}{at}{host}{parts.path}{parts.query and f'?{_HIDDEN}'}"
 
 
-def _keep_hidden(webhooks: list[Fields], stored: list[Fields]) -> None:
+def _tagged(url: str, secret: str) -> str:
+    """A masked URL with a fragment that distinguishes it from others with the same mask, as in `/hook?***#1f0c52ab`."""
+    return f"{_masked(url)}#{_digest(url, secret)}"
+
+
+def _digest(text: str, secret: str) -> str:
+    """The digest needs the app's secret, so that nobody can guess the text from it."""
+    return hmac.digest(secret.encode(), text.encode(), "sha256")[:4].hex()
+
+
+def _is_masked(url: str) -> bool:
+    parts = urlsplit(url)
+    return _HIDDEN in (parts.username, parts.query)
+
+
+def _keep_hidden(webhooks: list[Fields], stored: Mapping[str, Any]) -> None:
     """Replaces each webhook URL that is given in its masked form with the full stored URL. Raises BadSettings."""
     for at, webhook in enumerate(webhooks):
-        if _HIDDEN in (url := webhook["url"]) and url == _masked(url) and _HIDDEN not in urlsplit(url).path:
-            meant = {each["url"] for each in stored if _masked(each["url"]) == url}
+        if _is_masked(url := webhook["url"]):
+            known = [each["url"] for each in stored.get("webhooks", [])]
+            meant = {each for each in known if url in (each, _masked(each), _tagged(each, stored["secret"]))}
             if len(meant) != 1:
                 raise BadSettings(f"webhooks.{at}.url: write it in full, without {_HIDDEN}")
             [webhook["url"]] = meant

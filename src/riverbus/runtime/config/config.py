@@ -198,6 +198,30 @@ def edge_problems(config: Config) -> list[str]:
 # --- reading it -------------------------------------------------------------------------------------------------------
 
 
+class FileReader:
+    """Reads a process's configuration file at startup and on each reload, and rejects a file that has become empty.
+
+    An editor or a deployment tool may have truncated the file without having written the new content yet.
+    """
+
+    def __init__(self) -> None:
+        self._had_settings = False
+
+    def read(self, path: Path) -> dict[str, Any]:
+        """Returns the file's tree of sections. Raises ConfigError."""
+        tree = _from_file(path)
+        if _has_settings(tree):
+            self._had_settings = True
+        elif self._had_settings:
+            advice = "reload again once the file is complete, or restart if you want to remove all settings"
+            raise ConfigError([f"{path}: has no settings, although it had some before: {advice}"])
+        return tree
+
+
+def _has_settings(tree: Mapping[str, Any]) -> bool:
+    return any(not isinstance(value, dict) or _has_settings(value) for value in tree.values())
+
+
 @contextmanager
 def _rejecting_deep_nesting() -> Iterator[None]:
     try:
@@ -214,17 +238,18 @@ def load(
     check: Callable[[Config], list[str]] = node_problems,
     prepares_volume: bool = False,
     for_development: bool = False,
+    reader: FileReader | None = None,
 ) -> Config:
     """Reads a configuration. Raises ConfigError with all problems.
 
     `flags` is a tree of sections that has only the given flags. `prepares_volume`: a node is to run with the result, so
     a container's volume gets what was generated for it. Otherwise nothing is written. `for_development`: see
-    `Config.for_development`.
+    `Config.for_development`. A process that reloads its configuration passes the same `reader` each time.
     """
     variables = os.environ if environ is None else environ
     with _as_problem():
         environ = resolved(variables)
-    layers, app_variables = _layers(path, flags, environ)
+    layers, app_variables = _layers(path, flags, environ, reader or FileReader())
     stated = _validated(layers, path, app_variables, unknown_variables(environ))
     with _as_problem():
         if check is edge_problems:
@@ -248,18 +273,18 @@ def upgrade_notes(path: Path | None, environ: Mapping[str, str] = os.environ) ->
     """Returns the notes of upgrade.py for a node's settings, even if they are invalid. Raises ConfigError."""
     with _as_problem():
         environ = resolved(environ)
-    layers, _ = _layers(path, None, environ)
+    layers, _ = _layers(path, None, environ, FileReader())
     return list(upgrade.notes(layers["file"], layers["environment"]))
 
 
 def _layers(
-    path: Path | None, flags: Mapping[str, Any] | None, environ: Mapping[str, str]
+    path: Path | None, flags: Mapping[str, Any] | None, environ: Mapping[str, str], reader: FileReader
 ) -> tuple[dict[str, Any], dict[tuple[str | int, ...], str]]:
     """Returns the unvalidated settings by layer, and the names of the app's variables. Raises ConfigError."""
     layers: dict[str, Any] = {
         "flags": dict(flags or {}),
         "environment": from_environment(environ),
-        "file": {} if path is None else _from_file(path),
+        "file": {} if path is None else reader.read(path),
         "defaults": {},
     }
     _drop_overridden_secrets(layers)
