@@ -1,4 +1,4 @@
-"""One outgoing HTTP/1.1 connection, which carries one request at a time. h11 implements the protocol.
+"""One outgoing HTTP/1.1 connection, which carries one request at a time. h11 parses the responses.
 
 The receiver is not trusted and parsing runs on the node's event loop, so a response is limited in size and in header
 lines, and is parsed in small slices.
@@ -7,14 +7,18 @@ lines, and is parsed in small slices.
 from __future__ import annotations
 
 import asyncio
+import re
 import ssl
 from collections.abc import Mapping
+from functools import cache
 from typing import cast
 
 import h11
 
 from riverbus import limits
 
+_TARGET = re.compile(r"[!-~]+")
+_CONTROL = re.compile(r"[\x00-\x08\n-\x1f\x7f]")
 _SLICE_BYTES = 2048  # h11 needs up to a millisecond for a slice that consists of short header lines
 _UNREAD_BYTES_MAX = 64 * limits.KIB
 _FLUSH_S = 0.05
@@ -73,13 +77,17 @@ class HttpConnection(asyncio.Protocol):
             self._layers.append(layer)
 
     async def ask(self, method: str, target: str, headers: Mapping[str, str], body: bytes | None) -> int:
-        """Sends a request, and returns the status of the final response once its headers have arrived."""
-        fields = [(name.encode(), value.encode()) for name, value in headers.items()]
-        data = self._parser.send(h11.Request(method=method, target=target, headers=fields))
-        data += self._parser.send(h11.Data(data=body)) if body else b""
+        """Sends a request, and returns the status of the final response once its headers have arrived.
+
+        The parser is told only the method, because letting h11 encode a request adds a quarter to its CPU time.
+        """
+        if not _TARGET.fullmatch(target) or _CONTROL.search("".join(headers.values())):
+            raise h11.LocalProtocolError("illegal character in the request")
+        self._parser.send(_request_for(method))
         self._parser.send(h11.EndOfMessage())
+        lines = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
         if self._layers:
-            self._layers[-1].write(data)
+            self._layers[-1].write(f"{method} {target} HTTP/1.1\r\n{lines}\r\n".encode() + (body or b""))
         self._lines = 0
         while isinstance(head := await self._next_event(), h11.InformationalResponse):
             pass
@@ -129,3 +137,8 @@ class HttpConnection(asyncio.Protocol):
 
 def _new_parser() -> h11.Connection:
     return h11.Connection(h11.CLIENT, max_incomplete_event_size=limits.ANSWER_HEAD_BYTES_MAX)
+
+
+@cache
+def _request_for(method: str) -> h11.Request:
+    return h11.Request(method=method, target="/", headers=[("Host", "")])
