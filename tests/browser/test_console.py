@@ -450,8 +450,8 @@ async def search_keys(tab: Tab) -> None:
     await tab.run(click("Next page"))
     await tab.until(f"{rows}.length === 31")
     assert len({*first, *await tab.run(rows)}) == 131
-    await choose(tab, "Search keys", "cache:1?", "input")
-    await tab.until(f"{rows}.length === 10")
+    await choose(tab, "Search keys", "cache:1*", "input")
+    await tab.until(f"{rows}.length === 41")
     await choose(tab, "Type", "stream")
     await tab.until(shows("No key matches."))
     await choose(tab, "Search keys", "?" * 2000, "input")
