@@ -185,11 +185,11 @@ class FakeNode(LoneNode):
             self.queues[shard] += split(write, range(len(write.commands))).values()
         return False  # so no group commit lingers for it
 
-    def _hold_read(self, shards, done: Done) -> None:
+    def _hold_read(self, shards, done: Done, **options) -> None:
         if self.refusal is not None:
             done(self.refusal)
         else:
-            self.waiting_reads.append(partial(Engine.await_read_index, self.engine, list(shards), done))
+            self.waiting_reads.append(partial(Engine.await_read_index, self.engine, list(shards), done, **options))
 
     # --- what a test lets happen ------------------------------------------------------------------------------------
 

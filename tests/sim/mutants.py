@@ -128,11 +128,11 @@ def read_without_barrier() -> Iterator[None]:
 
     await_read_index, of_commands = Engine.await_read_index, ("riverbus.core.handlers", "riverbus.core.sessions")
 
-    def at_once(engine: Engine, shards: Sequence[int], done: Callable[[None], None], is_strict: bool = False) -> None:
+    def at_once(engine: Engine, shards: Sequence[int], done: Callable[[None], None], **options: bool) -> None:
         if getattr(getattr(done, "func", done), "__module__", "").startswith(of_commands):
             done(None)
         else:
-            await_read_index(engine, shards, done, is_strict)
+            await_read_index(engine, shards, done, **options)
 
     with patch.object(Engine, "await_read_index", at_once):
         yield
