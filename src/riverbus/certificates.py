@@ -61,7 +61,7 @@ def load(context: ssl.SSLContext, cert: File, key: File | None = None, ca: File 
 
 
 def pem_of(path: File) -> bytes:
-    return read_text(path).encode()
+    return read_text(path, errors="replace").encode()  # OpenSSL itself writes Latin-1 names around the PEM blocks
 
 
 @contextmanager
@@ -101,6 +101,8 @@ def _fault_of(cert: File, key: File, error: OSError | _EncryptedError) -> str:
 def _reason(error: OSError) -> str:
     if isinstance(error, ssl.SSLError) and error.reason == "NO_CERTIFICATE_OR_CRL_FOUND":
         return "it has no certificate in PEM format"
+    if isinstance(error, ssl.SSLError) and "PEM lib" in str(error):
+        return "a PEM block is damaged: check that it is complete, and that each BEGIN and END has its own line"
     if error.errno == errno.EILSEQ:
         return f"{error.strerror}, in PEM format"  # it may be DER or PKCS #12
     return error.strerror or str(error)

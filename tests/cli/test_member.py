@@ -13,6 +13,7 @@ from typer.testing import CliRunner
 from riverbus.cli.admin_client import ask
 from riverbus.cli.main import app
 from riverbus.core.model.membership import peer_of
+from riverbus.messages.refusals import Cause
 from tests.kit.deadlines import deadline
 from tests.kit.processes import DEADLINE_S, node
 
@@ -134,6 +135,11 @@ def test_an_even_number_of_voters_is_named_unless_a_node_is_still_to_come(
     monkeypatch.setattr("riverbus.cli.admin_client.ask", lambda *_: (200, seen))
     said = CliRunner().invoke(app, ["member", "replace", "3", "--wait", "0s"]).output
     assert ("2 voters tolerate the loss of 0" in said) == is_warned, said
+
+
+def test_the_port_for_browsers_is_named_as_the_wrong_port(monkeypatch):
+    monkeypatch.setattr("riverbus.cli.admin_client.ask", lambda *_: (404, str(Cause.PATH_UNKNOWN())))
+    assert "not the admin port" in CliRunner().invoke(app, ["member", "list"]).output
 
 
 def test_who_has_given_no_token_is_told_how_to_give_it(monkeypatch: pytest.MonkeyPatch) -> None:

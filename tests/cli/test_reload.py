@@ -56,7 +56,7 @@ def test_users_rules_and_limits_are_taken_while_the_node_runs(tmp_path: Path) ->
         assert b"did you mean 'history.count'?" in refused.stderr
         file.write_text(NEW.replace("count = 5", "count = 7"))
         answer = riverbus("config", "reload", "--data", str(tmp_path / "data")).stdout
-        assert b"taken: history.count\n" in answer
+        assert b"reloaded: history.count\n" in answer
         assert b"needs a restart: node.leave\n" in answer
 
 

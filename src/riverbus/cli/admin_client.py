@@ -26,6 +26,7 @@ from riverbus.cli import output
 from riverbus.cli.dev_record import DATA_DEFAULT, running_dev
 from riverbus.cli.options import TlsFiles, secret_from_environment, secret_in, with_options
 from riverbus.messages.credentials import trim_secret
+from riverbus.messages.refusals import Cause
 from riverbus.quoting import echoed
 from riverbus.runtime.admin.answers import ByNode
 from riverbus.runtime.admin.local_socket import SOCKET_NAME, connect_in, named_in
@@ -135,6 +136,8 @@ class Cluster:
             return [f"{answer}: see --token-file, or set {TOKEN_VARIABLE}"]
         if status == 401:
             return [f"{answer}: it refuses the token from {self._token_source}"]
+        if status == 404 and answer == Cause.PATH_UNKNOWN():
+            return ["this is the port for browsers (http.listen), not the admin port (admin.listen)"]
         reasons = answer.get("reasons") if isinstance(answer, dict) else None
         return list(map(str, reasons)) if isinstance(reasons, list) else [str(answer)]
 

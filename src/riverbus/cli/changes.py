@@ -91,7 +91,8 @@ def member(
     _show(found, json)
     roles = [member["wants"] for member in found["members"]]
     if (voters := roles.count("voter")) % 2 == 0 and "invited" not in roles:
-        output.errors.print(f"{voters} voters tolerate the loss of {voters // 2 - 1}, the same as {voters - 1} voters")
+        spare = voters // 2 - 1
+        output.errors.print(f"{voters} voters tolerate the loss of {spare} nodes, as a cluster of {voters - 1} does")
     _end_with(left, "member list")
 
 

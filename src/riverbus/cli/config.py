@@ -82,7 +82,7 @@ def reload(cluster: Cluster) -> None:
         if reloaded is None:
             problems += [f"{endpoint} keeps its old settings: {reason}" for reason in cluster.reasons_of(code, answer)]
             continue
-        output.say(f"{endpoint}: taken: {', '.join(reloaded['taken']) or 'nothing has changed'}")
+        output.say(f"{endpoint}: reloaded: {', '.join(reloaded['taken']) or 'nothing has changed'}")
         if reloaded["needs_restart"]:
             output.say(f"{endpoint}: needs a restart: {', '.join(reloaded['needs_restart'])}")
         for warning in reloaded["warnings"]:

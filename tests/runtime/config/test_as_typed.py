@@ -83,6 +83,25 @@ def test_certificates_load_however_they_were_saved_and_joined(tmp_path):
         assert len(server.get_ca_certs()) == len(certificates.client_context(ca, cert, key).get_ca_certs()) == 2
 
 
+def test_a_certificate_may_follow_attributes_in_latin_1_as_openssl_writes_them(tmp_path):
+    cert, key = Authority(tmp_path).issue("node")
+    cert.write_bytes("Bag Attributes\n    friendlyName: Müller\n".encode("latin-1") + cert.read_bytes())
+    assert certificates.client_context(cert, cert, key).cert_store_stats()["x509"] == 1
+
+
+def test_certificates_joined_without_a_newline_are_an_error_that_says_so(tmp_path):
+    authority = Authority(tmp_path)
+    cert, key = authority.issue("node")
+    cert.write_text(cert.read_text().rstrip() + authority.ca.read_text())
+    with pytest.raises(ValueError, match="each BEGIN and END has its own line"):
+        certificates.client_context(None, cert, key)
+
+
+def test_an_encoding_error_names_its_line():
+    with pytest.raises(OSError, match="line 3: the text is not UTF-8"):
+        text_files.decode_text("a\r\nb\r\n# Müller\r\n".encode("latin-1"))
+
+
 @pytest.mark.parametrize("encoding", OTHER_ENCODINGS)
 def test_a_certificate_or_a_cluster_secret_in_utf_16_is_an_error(tmp_path, encoding):
     cert, key = Authority(tmp_path).issue("node")

@@ -105,6 +105,16 @@ async def test_a_member_comes_in_while_strangers_hold_all_places(
             await stranger.close()
 
 
+async def test_a_redis_client_at_the_peer_port_is_not_reported_as_a_bug(tmp_path: Path) -> None:
+    async with Cluster(tmp_path, 3) as cluster:
+        await cluster.found()
+        stranger = await Stranger.dial(cluster[3])
+        stranger.writer.write(b"*1\r\n$4\r\nPING\r\n")
+        await cluster.until(lambda: cluster.said("check that only nodes use the peer port"))
+        await stranger.close()
+        assert not cluster.said("report this bug")
+
+
 async def test_a_bad_frame_after_the_handshake_drops_that_link_only(tmp_path: Path) -> None:
     async with Cluster(tmp_path, 3) as cluster:
         await cluster.found()

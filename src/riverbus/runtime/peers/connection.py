@@ -20,6 +20,7 @@ from riverbus.wire.peers.frame_types import Frame, Role
 from riverbus.wire.peers.frames import BULK, HANDSHAKE, LINK, FrameDecoder, FrameError, encode_into
 
 _JOIN_BYTES_MAX = 64 * limits.KIB  # joining small pieces is cheaper than writing them as a vector
+_NOT_A_NODE = "it does not speak the protocol between nodes: check that only nodes use the peer port"
 
 
 class FramedConnection(asyncio.Protocol):
@@ -188,7 +189,7 @@ class PeerConnection(FramedConnection):
                 return
             frames = decoder.drain()
         except FrameError as error:
-            self.drop(f"it sent {bad_frame(error)}")
+            self.drop(_NOT_A_NODE if is_first and self.handshake.theirs is None else f"it sent {bad_frame(error)}")
             return
         if frames:
             self.owner.on_frames(self, frames)
