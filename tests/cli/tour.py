@@ -65,10 +65,10 @@ class Tour:
         with closing(sqlite3.connect(file)) as database:
             database.executescript(schema.decode())
         await self.run("outbox reset", url, shows="will reload")
-        await self.run("outbox retry", url, shows="again: 0")
+        await self.run("outbox retry", url, shows="another attempt: 0")
         await asyncio.to_thread(self._relay, url)
         await self.run("outbox status", url, shows="waiting: 0")
-        await self.run("outbox forget shop --app 1", *self.url, shows="forgotten")
+        await self.run("outbox forget shop --app 1", *self.url, shows="removed the outbox")
 
     def _relay(self, url):
         self.lines.append("outbox run")
