@@ -350,6 +350,7 @@ COPY_PIECE_ELEMENTS = 1000  # of one read or write, so that it stalls neither se
 COPY_READ_BYTES_MAX = 8 * MIB  # it drops a reply of several elements at this size, and asks for fewer
 COPY_WEIGHED_ELEMENTS_MAX = 100_000  # MEMORY USAGE visits each element, and would stall a Redis for more
 COPY_LARGE_AT_ONCE = 16  # streams and large keys under way, each with a piece in memory: they share their commits
+COPY_REMEMBERED_BYTES_MAX = 4 * MIB  # names of keys that differ, about 30,000; with more, it reads all keys again
 COPY_TOLERANCE_MS = 1000  # times that differ by less are equal: they are read and set over a network
 COPY_RETRY_S = 60.0  # for a side that does not answer: several elections, or a restart
 COPY_ATTEMPTS_MAX = 5  # for a key, after a lost connection or another client's write to it

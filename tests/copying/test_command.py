@@ -49,7 +49,7 @@ async def test_the_reports_say_what_to_do(old, new, monkeypatch):
     report = json.loads((await copy(old.url, new.url, "--replace", "--json")).splitlines()[-1])
     assert (report["is_equal"], report["replaced"]) == (True, 1)
     monkeypatch.setattr(command, "PROGRESS_S", 0)
-    assert "comparing: 0 of 2 keys" in await copy(old.url, new.url)
+    assert "copying: 0 of 2 keys" in await copy(old.url, new.url)
 
 
 @needs_redis

@@ -73,6 +73,18 @@ async def test_a_key_that_another_client_makes_meanwhile_stays(old, new, monkeyp
     assert await new.run("MGET a b c", "DBSIZE") == [[b"mine"] * 3, 3]
 
 
+@pytest.mark.parametrize(("verb", "number"), [(b"HGETALL", 1), (b"WATCH", 1), (b"EXISTS", 2)])
+@pytest.mark.parametrize("target_kind", ["Riverbus", "Redis"])
+async def test_a_hash_that_another_client_makes_meanwhile_gets_no_fields(
+    old, start_bus, start_redis, monkeypatch, target_kind, verb, number
+):
+    new = await (start_bus() if target_kind == "Riverbus" else start_redis())
+    await old.run("HSET taken a 1", "HSET free a 1", "EXPIRE taken 5000", "EXPIRE free 5000")
+    after(monkeypatch, verb, lambda _: new("HSET taken mine 1"), number)
+    assert named((await copy(old, new)).differences) == {DIFFERENT: ["db0 taken"]}
+    assert await new.contents() == {(0, b"taken"): ({b"mine": b"1"}, False), (0, b"free"): ({b"a": b"1"}, True)}
+
+
 async def test_an_interrupted_copy_shows_no_half_key_and_the_next_one_finishes(old, new, monkeypatch):
     async def interrupt(_):
         copying.cancel()

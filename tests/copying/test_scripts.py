@@ -115,7 +115,7 @@ async def test_max_delete_holds_if_the_target_changes_after_the_check(old, new, 
     assert await new("EXISTS b c d") == 3
 
 
-async def test_only_max_delete_costs_another_pass(old, new, monkeypatch):
+async def test_only_max_delete_costs_another_scan(old, new, monkeypatch):
     await add_jobs(old)
     await copy(old, new)
     scans, counts = after(monkeypatch, b"SCAN", None, 0), []

@@ -12,14 +12,24 @@ from dataclasses import dataclass
 
 from riverbus.client.values import Refused
 from riverbus.copying.comparing import Compared, together
-from riverbus.copying.keys import CHANGED, Key, NotCopied, problem_of
+from riverbus.copying.keys import CHANGED, STRING, Key, NotCopied, problem_of
 from riverbus.copying.own_streams import find_channels, find_with_state
 from riverbus.copying.report import CHANNEL, MISSING, Report
 from riverbus.copying.server import Server, Stopped
 from riverbus.copying.states import ABSENT, UNREADABLE, Found, large_digest, read_states, small_digest
 from riverbus.copying.transactions import Transactions
 from riverbus.copying.undo_file import Batch, KeyChange, State, UndoWriter
-from riverbus.copying.writing import Edit, expiry_time, naming_commands, small_commands, stage_copy, staged, write_each
+from riverbus.copying.writing import (
+    Edit,
+    creating_commands,
+    expiry_time,
+    naming_commands,
+    set_command,
+    stage_copy,
+    staged,
+    staging_commands,
+    write_each,
+)
 from riverbus.limits import COPY_LARGE_AT_ONCE
 
 LOST_VALUE = "had a value that the undo file lacks: it cannot be read with ordinary commands, or with DUMP"
@@ -35,6 +45,7 @@ class _Change(Edit):
     key: Key | None = None  # at the source; None for a deletion
     reason: str = ""  # how the target's key differs
     after: State = ABSENT
+    needs_free_name: bool = False  # its commands would add to an existing key
     is_recorded: bool = False
     loss: str = ""
 
@@ -71,8 +82,14 @@ class Changes:
         changes = []
         for key, _, reason in due:
             after = State(small_digest(key), expiry_time(key, clock_offset))
-            commands = small_commands(key, reason != MISSING, after.expires_at, has_pxat)
-            changes.append(_Change(key.name, commands, key=key, reason=reason, after=after))
+            change = _Change(key.name, [], key=key, reason=reason, after=after)
+            if key.type == STRING and has_pxat:
+                change.commands = [set_command(key, after.expires_at, replaces=reason != MISSING)]
+            elif reason == MISSING:  # this costs Riverbus less than half as much as a staging name
+                change.commands, change.needs_free_name = creating_commands(key, after.expires_at), True
+            else:
+                change.commands = staging_commands(key, after.expires_at, replaces=True)
+            changes.append(change)
         await self._write(changes)
 
     async def write_large(self, due: Sequence[Compared]) -> None:
@@ -100,10 +117,20 @@ class Changes:
         await self._destroy([change for change in changes if change.reason != MISSING])
         additions = [change for change in changes if change.reason == MISSING]
         self._undo.record(self._target.database, [KeyChange(each.name, ABSENT, each.after) for each in additions])
-        await write_each(self._target.ask, additions)
+        await self._add(additions)
         for change in changes:
             if change.key is not None:
                 change.key.problem = change.problem
+
+    async def _add(self, changes: Sequence[_Change]) -> None:
+        """Writes keys that are still missing. Riverbus runs a pipeline faster if it has only one kind of write."""
+        await write_each(self._target.ask, [change for change in changes if not change.needs_free_name])
+        creations = [change for change in changes if change.needs_free_name]
+        if creations and not await self._transactions.create(creations):
+            for change in creations:
+                assert change.key is not None
+                change.commands = staging_commands(change.key, change.after.expires_at, replaces=False)
+            await write_each(self._target.ask, creations)
 
     async def _destroy(self, changes: Sequence[_Change]) -> None:
         self._destroyed += len(changes)

@@ -7,7 +7,19 @@ from collections.abc import AsyncIterator, Awaitable, Iterable, Sequence
 from typing import NamedTuple, TypeVar
 
 from riverbus.client.values import Refused
-from riverbus.copying.keys import STREAM, STRING, Key, NotCopied, describe, grouped, load, problem_of
+from riverbus.copying.keys import (
+    NONE,
+    STREAM,
+    STRING,
+    Key,
+    NotCopied,
+    Pair,
+    describe,
+    describe_twins,
+    grouped,
+    load,
+    problem_of,
+)
 from riverbus.copying.report import CHANNEL, DIFFERENT, MISSING, OTHER_DEADLINE
 from riverbus.copying.server import Server, TooLarge
 from riverbus.copying.sizing import excess
@@ -23,19 +35,20 @@ class Compared(NamedTuple):
     reason: str  # empty if they are equal
 
 
-async def compare(source: Server, target: Server, names: Sequence[bytes]) -> AsyncIterator[list[Compared]]:
-    """Yields the source's keys in groups. Small ones have their values until the next group is asked for."""
-    keys, at_target = await together([describe(source, names), describe(target, names)])
+async def compare(source: Server, target: Server, keys: Sequence[Key]) -> AsyncIterator[list[Compared]]:
+    """Yields the source's described keys in groups. Small ones have their values until the next group is asked for."""
     if target.is_riverbus:
         for key in keys:
             key.problem = key.problem or excess(key)
     yield [Compared(key, Key(key.name), key.problem) for key in keys if key.problem]
-    pairs = [(key, twin) for key, twin in zip(keys, at_target, strict=True) if key.exists and not key.problem]
-    for key, twin in pairs:
-        if _are_alike(key, twin):  # then both are read
-            key.size = max(key.size, twin.size)
-    large = [(key, twin) for key, twin in pairs if not key.is_small]
-    for group in grouped([(key, twin) for key, twin in pairs if key.is_small]):
+    keys = [key for key in keys if key.type != NONE and not key.problem]
+    small: list[Pair] = []
+    large: list[Pair] = []
+    for key, twin in zip(keys, await describe_twins(target, keys), strict=True):
+        if twin.size > key.size and _are_alike(key, twin):  # then both are read
+            key.size = twin.size
+        (small if key.is_small else large).append((key, twin))
+    for group in grouped(small):
         twins = [twin for key, twin in group if _are_alike(key, twin)]
         try:
             await together([load(source, [key for key, _ in group]), load(target, twins)])
@@ -43,8 +56,11 @@ async def compare(source: Server, target: Server, names: Sequence[bytes]) -> Asy
             for key, _ in group:
                 key.is_underestimated = key.type != STRING
             large += [(key, twin) for key, twin in group if key.is_underestimated and key.exists]
-        loaded = [(key, twin) for key, twin in group if key.exists and key.is_small]
-        yield [Compared(key, twin, _reason(key, twin, key.content == twin.content)) for key, twin in loaded]
+        yield [
+            Compared(key, twin, _reason(key, twin, key.value == twin.value or key.content == twin.content))
+            for key, twin in group
+            if key.exists and not key.is_underestimated
+        ]
         for key, twin in group:
             key.value = twin.value = None
     for at in range(0, len(large), COPY_LARGE_AT_ONCE):

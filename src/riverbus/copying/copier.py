@@ -2,6 +2,9 @@
 
 Each run finds the differences anew, so one that was interrupted can be repeated, and memory does not grow with the
 number of keys. Every change to the target is first recorded in the undo file. Nothing is ever written at the source.
+
+Counting, writing and verifying are each a pass over the source's keys. A pass skips the keys that an earlier pass found
+equal, if they cannot have changed since (survey.py).
 """
 
 from __future__ import annotations
@@ -15,17 +18,19 @@ from pathlib import Path
 from riverbus.client.values import Refused
 from riverbus.copying import calls, checks, sizing
 from riverbus.copying.changes import Changes
-from riverbus.copying.comparing import Compared, compare, find_extra
+from riverbus.copying.comparing import Compared, compare, find_extra, together
 from riverbus.copying.eviction import Eviction, count_evicted
 from riverbus.copying.functions import copy_libraries
-from riverbus.copying.keys import VERBS, Key, NotCopied, problem_of
+from riverbus.copying.keys import VERBS, Key, NotCopied, describe, problem_of
 from riverbus.copying.own_streams import find_own
 from riverbus.copying.report import CONFLICTS, EVICTED, EXTRA, MISSING, OWN, Plan, Progress, Report
 from riverbus.copying.server import SOURCE, TARGET, Server, Stopped
+from riverbus.copying.survey import Survey
 from riverbus.copying.undo_file import Header, UndoWriter
 from riverbus.copying.usage import check_usage
 from riverbus.copying.writing import STAGING, of_users
 
+Handler = Callable[[list[Compared]], Awaitable[None]]
 NO_DATABASE = "is not a database of the target"
 _UNNAMED_CACHE = (
     "evicted keys that the source would keep may be jobs or sessions: "
@@ -46,7 +51,9 @@ class Copier:
         self._databases: dict[int, int] = {}  # the target's by the source's
         self._totals: dict[Server, int] = {}  # of keys in these
         self._is_source_empty = False  # in all of its databases
-        self._unseen: Counter[int] = Counter()  # the source's keys that no scan has given yet, by database
+        self._sizes: dict[int, int] = {}  # of the source's databases
+        self._scanned: Counter[int] = Counter()  # the source's keys in the last pass over all keys, by database
+        self._survey: Survey | None = None  # of that pass
 
     async def run(self) -> Report:
         """Copies, or only examines in a dry run. Raises Stopped."""
@@ -69,12 +76,16 @@ class Copier:
     async def _count_loss(self) -> tuple[int, int]:
         """Returns how many keys the copy would delete, and how many it would overwrite."""
         deleted = replaced = 0
+
+        async def count(group: list[Compared]) -> None:
+            nonlocal replaced
+            replaced += sum(each.reason in CONFLICTS for each in group)
+
         if self.plan.deletes:
             async for keys in self._extra("counting the keys to delete"):
                 deleted += len(keys)
         if self.plan.replaces:
-            async for group in self._compared("counting the keys to overwrite"):
-                replaced += sum(each.reason in CONFLICTS for each in group)
+            await self._pass("counting the keys to overwrite", count)
         return deleted, replaced
 
     def _check_loss(self, deleted: int, replaced: int, is_emptying: bool) -> None:
@@ -105,9 +116,9 @@ class Copier:
             report.warnings.append(
                 f"clients are still blocked at the source, such as workers waiting for jobs: {blocked:,}"
             )
-        for number, count in sorted(self._unseen.items()):
+        for number, count in sorted((Counter(self._sizes) - self._scanned).items()):
             is_copied_whole = number in self._databases and plan.pattern == b"*"
-            if count > 0 and not is_copied_whole:
+            if not is_copied_whole:
                 report.left_behind[f"db{number}"] = count
         # Otherwise the writes may be to keys that were not asked for, or to the lock of a bridge.
         do_writes_count = plan.is_whole and not source.is_riverbus and not plan.is_dry
@@ -131,7 +142,7 @@ class Copier:
         at_source, at_target = await self._source.sizes(), await self._target.sizes()
         asked = self.plan.databases or {number: number for number in sorted(at_source | at_target)}
         self._databases = {}
-        self._unseen = Counter(at_source)
+        self._sizes = at_source
         self._is_source_empty = not at_source
         for number, new_number in asked.items():
             if not await self._source.select(number):
@@ -152,24 +163,65 @@ class Copier:
                 raise Stopped(f"both sides must allow SELECT for database {number}, but one no longer does")
             yield
 
-    async def _batches(self, step: str, server: Server, pattern: bytes) -> AsyncIterator[list[bytes]]:
-        """Yields the names of one side, database by database. Meanwhile both sides have that database selected."""
-        self.progress = Progress(step, total=self._totals[server])
+    async def _target_batches(self, step: str, pattern: bytes) -> AsyncIterator[list[bytes]]:
+        """Yields the target's names, database by database. Meanwhile both sides have that database selected."""
+        self.progress = Progress(step, total=self._totals[self._target])
         async for _ in self._each_database():
-            async for names in server.scan(pattern):
+            async for names in self._target.scan(pattern):
                 yield names
                 self.progress.done += len(names)
 
-    async def _compared(self, step: str) -> AsyncIterator[list[Compared]]:
-        async for names in self._batches(step, self._source, self.plan.pattern):
-            self._unseen[self._source.database] -= len(names)
-            async for group in compare(self._source, self._target, of_users(names)):
-                yield group
+    async def _pass(self, step: str, handle: Handler) -> int:
+        """Compares the source's keys, and handles each group. Returns how many keys it skipped as known to be equal."""
+
+        async def note_and_handle(group: list[Compared]) -> None:
+            survey.note(group)
+            await handle(group)
+
+        if (known := self._survey) and await known.is_current():
+            await self._compare_batches(Progress(step, total=known.differing_count), known.differing, handle)
+            return known.equal
+        self._scanned.clear()
+        survey = await Survey.begin(self._source, self._target)
+        await self._compare_batches(Progress(step, total=self._totals[self._source]), self._scan, note_and_handle)
+        self._survey = survey
+        return 0
+
+    async def _scan(self) -> AsyncIterator[list[bytes]]:
+        async for names in self._source.scan(self.plan.pattern):
+            self._scanned[self._source.database] += len(names)
+            yield of_users(names)
+
+    async def _compare_batches(
+        self, progress: Progress, names_in_database: Callable[[], AsyncIterator[list[bytes]]], handle: Handler
+    ) -> None:
+        """Describes the source's next batch while the target works on the current one.
+
+        Nothing is read ahead at the target, whose keys the current batch may change.
+        """
+        upcoming: list[Key] | None = None
+
+        async def advance() -> None:
+            nonlocal upcoming
+            names = await anext(batches, None)
+            upcoming = None if names is None else await describe(self._source, names)
+
+        async def process(keys: list[Key]) -> None:
+            async for group in compare(self._source, self._target, keys):
+                await handle(group)
+            progress.done += len(keys)
+
+        self.progress = progress
+        async for _ in self._each_database():
+            batches = names_in_database()
+            await advance()
+            while upcoming is not None:
+                await together([process(upcoming), advance()])
 
     async def _extra(self, step: str) -> AsyncIterator[list[Key]]:
         """Yields the keys that only the target has. Those that it must keep are reported instead, anew in each pass."""
         self.report.tolerated.pop(OWN, None)
-        async for names in self._batches(step, self._target, self.plan.pattern):
+        async for names in self._target_batches(step, self.plan.pattern):
             keys = await find_extra(self._source, self._target, of_users(names))
             kept = set() if self.plan.deletes_own else await find_own(self._target, keys)
             for key in keys:
@@ -183,7 +235,7 @@ class Copier:
         self.undo.header = Header(self.plan.target_url, self._target.identity, list(self._databases.values()))
         has_finished = False
         try:
-            evicted_before = await count_evicted(self._target)
+            evicted_before = await count_evicted(self._target) or 0
             await self._copy()
             await self._compare_sides(partial(self._verify, evicted_before))
             has_finished = True
@@ -192,7 +244,7 @@ class Copier:
 
     async def _copy(self) -> None:
         """Deletes first, which makes room, and then writes."""
-        async for names in self._batches("removing unfinished keys", self._target, STAGING + b"*"):
+        async for names in self._target_batches("removing unfinished keys", STAGING + b"*"):
             await self._target.unlink(names)
         if self.plan.deletes:
             async for keys in self._extra("deleting"):
@@ -202,8 +254,8 @@ class Copier:
                         self.report.failures.add(key.problem, self._target.label(key.name))
                     else:
                         self.report.deleted += 1
-        async for group in self._compared("copying"):
-            await self._write(group)
+        skipped = await self._pass("copying", self._write)
+        self.report.unchanged += skipped
 
     async def _write(self, group: list[Compared]) -> None:
         self.report.unchanged += sum(not each.reason for each in group)
@@ -227,18 +279,20 @@ class Copier:
             self.report.replaced += 1
 
     async def _verify(self, evicted_before: int) -> None:
-        async for group in self._compared("comparing"):
-            self.report.compared += len(group)
-            for key, twin, reason in group:
-                is_leaving_both = key.is_expiring and (twin.is_expiring or not twin.exists)
-                if not reason or is_leaving_both:
-                    continue
-                if reason == MISSING and self._is_expendable(key):
-                    self.report.tolerated.add(EVICTED, self._source.label(key.name))
-                else:
-                    self.report.differences.add(reason, self._source.label(key.name))
-        self._confirm_evictions(max(0, await count_evicted(self._target) - evicted_before))
+        skipped = await self._pass("comparing", self._report_differences)
+        self.report.compared += skipped
+        self._confirm_evictions(max(0, (await count_evicted(self._target) or 0) - evicted_before))
         await self._report_extra()
+
+    async def _report_differences(self, group: list[Compared]) -> None:
+        self.report.compared += len(group)
+        for key, twin, reason in group:
+            if not reason or (key.is_expiring and (twin.is_expiring or not twin.exists)):  # or it is leaving both sides
+                continue
+            if reason == MISSING and self._is_expendable(key):
+                self.report.tolerated.add(EVICTED, self._source.label(key.name))
+            else:
+                self.report.differences.add(reason, self._source.label(key.name))
 
     def _confirm_evictions(self, evicted: int) -> None:
         """Counts the absent keys as missing after all, unless all were written and the target has evicted as many."""
@@ -271,10 +325,7 @@ class Copier:
             report.warnings.append(
                 f"the target evicts keys when it is full ({policy}), including keys that it had before the copy"
             )
-        async for group in self._compared("examining"):
-            report.compared += len(group)
-            for each in group:
-                await self._examine_key(*each)
+        await self._pass("examining", self._examine_group)
         if self.plan.deletes:
             async for keys in self._extra("checking the target's keys"):
                 report.deleted += len(keys)
@@ -283,6 +334,11 @@ class Copier:
         else:
             await self._report_extra()
         self._check_loss(report.deleted, report.replaced, is_emptying)
+
+    async def _examine_group(self, group: list[Compared]) -> None:
+        self.report.compared += len(group)
+        for each in group:
+            await self._examine_key(*each)
 
     async def _examine_key(self, key: Key, twin: Key, reason: str) -> None:
         if not reason:

@@ -6,7 +6,7 @@ from urllib.parse import unquote_to_bytes
 
 from riverbus.client.globs import compile_glob
 from riverbus.copying.keys import STREAM, Key
-from riverbus.copying.server import Server
+from riverbus.copying.server import NO_EVICTION, Server
 
 
 class Eviction:
@@ -15,8 +15,8 @@ class Eviction:
     def __init__(self, server: Server) -> None:
         facts = server.facts
         self._server = server
-        self.policy = facts.get("eviction_policy") or facts.get("maxmemory_policy", "noeviction")
-        self.is_on = self.policy != "noeviction" and facts.get("maxmemory") != "0"
+        self.policy = server.eviction_policy
+        self.is_on = self.policy != NO_EVICTION and facts.get("maxmemory") != "0"
         self._databases = [int(each) for each in facts.get("eviction_databases", "").split()]
         self._globs = [compile_glob(unquote_to_bytes(each)) for each in facts.get("eviction_patterns", "").split()]
 
@@ -36,5 +36,7 @@ class Eviction:
         return not self._globs or any(glob.fullmatch(key.name) for glob in self._globs)
 
 
-async def count_evicted(server: Server) -> int:
-    return int((await server.info(b"stats")).get("evicted_keys", 0))
+async def count_evicted(server: Server) -> int | None:
+    """Returns how many keys the server has evicted since its start, or None if it does not say."""
+    count = (await server.info(b"stats")).get("evicted_keys")
+    return None if count is None else int(count)

@@ -88,26 +88,57 @@ Pair = tuple[Key, Key]  # at the source, and at the target
 async def describe(server: Server, names: Sequence[bytes]) -> list[Key]:
     """Reads the type, the size and the deadline of each name."""
     keys = [Key(name) for name in names]
-    if not names or await server.ask([(b"EXISTS", *names)]) == [0]:
-        return keys
-    for key, type_ in _accepted(keys, await server.ask([(b"TYPE", name) for name in names])):
+    await _read_types_and_lengths(server, keys)
+    await _read_sizes(server, keys)
+    await _read_deadlines(server, keys)
+    return keys
+
+
+async def describe_twins(server: Server, keys: Sequence[Key]) -> list[Key]:
+    """Like `describe`, for the names of the other side's keys, which probably have the same types here."""
+    twins = [Key(key.name) for key in keys]
+    if not keys or await server.ask([(b"EXISTS", *[key.name for key in keys])]) == [0]:
+        return twins
+    # A positive length confirms the type, except that XLEN also counts the messages of a channel.
+    pairs = [(key, twin) for key, twin in zip(keys, twins, strict=True) if key.type in VERBS and key.type != STREAM]
+    lengths = await server.ask([(VERBS[key.type].length, key.name) for key, _ in pairs])
+    for (key, twin), length in zip(pairs, lengths, strict=True):
+        if isinstance(length, int) and length:
+            twin.type = key.type
+            twin.length = twin.size = length
+    await _read_types_and_lengths(server, [twin for twin in twins if twin.type == NONE])
+    if not server.is_riverbus:  # Riverbus limits a connection's unread replies, whereas Redis would build them all
+        await _read_sizes(server, twins)
+    await _read_deadlines(server, twins)
+    return twins
+
+
+async def _read_types_and_lengths(server: Server, keys: Sequence[Key]) -> None:
+    for key, type_ in _accepted(keys, await server.ask([(b"TYPE", key.name) for key in keys])):
         key.type = type_
-        if key.exists and type_ not in VERBS:
+        if type_ not in VERBS and type_ != NONE:
             key.problem = f"has the type {type_.decode(errors='replace')}, which the copy does not know"
     found = [key for key in keys if key.type in VERBS]
     for key, length in _accepted(found, await server.ask([(VERBS[key.type].length, key.name) for key in found])):
         key.length = key.size = length
-    short = [key for key in found if key.type != STRING and key.is_small]
+
+
+async def _read_sizes(server: Server, keys: Sequence[Key]) -> None:
+    """Estimates the bytes of the collections that are short enough to be read at once."""
+    short = [key for key in keys if key.type != STRING and key.type in VERBS and key.is_small]
     usages = await server.ask([(b"MEMORY", b"USAGE", key.name, b"SAMPLES", b"0") for key in short])
     for key, usage in zip(short, usages, strict=True):
         key.size = usage if isinstance(usage, int) else key.length * _GUESSED_ELEMENT_BYTES
+
+
+async def _read_deadlines(server: Server, keys: Sequence[Key]) -> None:
+    found = [key for key in keys if key.type in VERBS]
     ttls, read_at = await server.timed([(b"PTTL", key.name) for key in found])
     for key, ttl_ms in _accepted(found, ttls):
         if ttl_ms >= 0:
             key.deadline = read_at.plus(ttl_ms)
         elif ttl_ms == -2:
             key.type = NONE
-    return keys
 
 
 def grouped(pairs: Sequence[Pair]) -> Iterator[list[Pair]]:

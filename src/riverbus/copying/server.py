@@ -10,16 +10,18 @@ import asyncio
 import re
 import secrets
 from collections import deque
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from math import inf
 from time import monotonic
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
+
+from hiredis import pack_command
 
 from riverbus.client.address import Address
 from riverbus.client.commander import Backoff
-from riverbus.client.connection import Connection, encode_command, reply_error
+from riverbus.client.connection import Connection, reply_error
 from riverbus.client.dialer import AnyNodeDialer, HandshakeFailed
 from riverbus.client.values import ConnectionLost, Refused
 from riverbus.limits import (
@@ -36,9 +38,11 @@ from riverbus.quoting import redis_word
 Command = tuple[bytes, ...]
 SOURCE, TARGET = "the source", "the target"
 SLOTS = 16_384
+NO_EVICTION = "noeviction"
 _NAME_SHOWN_BYTES = 200
 _TEMPORARY = (ConnectionError, ConnectionLost, NotAccepted, OutcomeUnknown, Overloaded)
 _TIMINGS_MAX = 4  # tries to read times quickly enough
+_encode = cast("Callable[[Command], bytes]", pack_command)  # its type stub allows only one word
 
 
 class Stopped(Exception):
@@ -129,6 +133,10 @@ class Server:
         return self.facts.get("role") == "slave"
 
     @property
+    def eviction_policy(self) -> str:
+        return self.facts.get("eviction_policy") or self.facts.get("maxmemory_policy", NO_EVICTION)
+
+    @property
     def identity(self) -> str:
         """The id of its process, or its address where a hosted service shows none."""
         run_id = self.facts.get("run_id", "")
@@ -178,14 +186,16 @@ class Server:
         Another Redis process may have lost keys, and gives SCAN's cursors another meaning, so it stops the copy.
         """
         connection = await self._dialer.dial()
-        connection.mention(b"CLIENT", b"NO-TOUCH", b"ON")  # a cache keeps its order of use
         try:
-            facts = _fields(await connection.call(encode_command(b"INFO")))
+            facts = _fields(await connection.call(_encode((b"INFO",))))
             self.facts = self.facts or facts
             if not self.is_riverbus and facts.get("run_id") != self.facts.get("run_id"):
                 raise Stopped(f"{self} has restarted or failed over: check its data, and run the command again")
+            # NO-TOUCH preserves a cache's order of use, but makes each read at Riverbus about five times as costly.
+            if not self.is_riverbus or self.eviction_policy != NO_EVICTION:
+                connection.mention(b"CLIENT", b"NO-TOUCH", b"ON")
             if self.database:
-                await connection.call(encode_command(b"SELECT", b"%d" % self.database))
+                await connection.call(_encode((b"SELECT", b"%d" % self.database)))
         except BaseException:
             connection.close("the connection could not be set up")
             raise
@@ -209,7 +219,7 @@ class Server:
             connection = await self._connected()
         except _TEMPORARY as error:
             raise Interrupted(str(error)) from None
-        answers = [connection.call(encode_command(*command)) for command in commands]
+        answers = [connection.call(_encode(command)) for command in commands]
         awaited = _Awaited(connection, answers[-1], commands.bytes_max if isinstance(commands, Bounded) else inf)
         self._awaited.append(awaited)
         try:

@@ -6,11 +6,14 @@ If the transaction aborts, each half of the batch is tried again, so that one bu
 
 Some servers cannot run such a transaction: the keys are in several shards or hash slots, WATCH is not permitted, or a
 Redis is out of memory. The keys are then changed one by one without WATCH, and the report has a warning.
+
+Missing collections are also created under WATCH. If that fails, the caller adds them by a slower but equally safe way.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from itertools import chain, islice
 from typing import TypeVar
 
@@ -70,6 +73,16 @@ class Transactions:
                 break
         for edit in edits:
             edit.problem = problem
+
+    async def create(self, edits: Sequence[Edit]) -> bool:
+        """Applies edits in one transaction, provided that none of their keys exists.
+
+        Returns False if that did not work, or if the reply was lost. An edit that fails by itself gets a `problem`.
+        """
+        if await self._watch(edits) and await self._target.ask([(b"EXISTS", *(edit.name for edit in edits))]) == [0]:
+            with suppress(Interrupted):
+                return await self._execute_watched(edits) == ""
+        return False
 
     async def _watch(self, edits: Sequence[Edit]) -> bool:
         server = self._server

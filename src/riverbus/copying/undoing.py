@@ -24,7 +24,7 @@ from riverbus.copying.server import TARGET, Command, Server, Stopped
 from riverbus.copying.states import ABSENT, UNREADABLE, has_expired, read_states
 from riverbus.copying.transactions import Transactions
 from riverbus.copying.undo_file import KeyChange, LibraryChange, Saved, UndoReader
-from riverbus.copying.writing import STAGING, Edit, naming_commands, stage, staged
+from riverbus.copying.writing import STAGING, Edit, expiry_commands, naming_commands, stage, staged
 from riverbus.limits import COPY_LARGE_AT_ONCE, COPY_PIECE_BYTES
 from riverbus.quoting import redis_word
 
@@ -144,7 +144,7 @@ class Undoer:
         if saved is None or reversal.is_removal or self._is_dry:
             reversal.commands = [(b"UNLINK", name)]
         elif saved.is_small:
-            expiry: list[Command] = [] if expires_at is None else [(b"PEXPIREAT", name, b"%d" % expires_at)]
+            expiry = expiry_commands(name, expires_at)
             reversal.commands = [(b"UNLINK", name), *next(self._file.pieces(saved, name)), *expiry]
         else:
             try:

@@ -2,7 +2,8 @@
 
 A key is built under a staging name, and then renamed. Unless it is to replace one, RENAMENX does that, so a key that
 another client has made meanwhile stays. A large key is compared with the source before it gets its name: it may have
-changed there, or the target may have evicted its first pieces.
+changed there, or the target may have evicted its first pieces. Small keys need no staging name if one command writes
+them, or if WATCH ensures that their names are free.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from typing import Any, ClassVar
 
 from riverbus.client.values import Refused
 from riverbus.copying import pieces, streams
-from riverbus.copying.keys import CHANGED, STREAM, STRING, VERBS, Key, NotCopied, arguments, problem_of
+from riverbus.copying.keys import CHANGED, STREAM, VERBS, Key, NotCopied, arguments, problem_of
 from riverbus.copying.server import SLOTS, Command, Interrupted, Server, Stopped, checked
 from riverbus.limits import COPY_ATTEMPTS_MAX, COPY_PIECE_BYTES
 
@@ -65,7 +66,10 @@ def _tags() -> dict[int, int]:
 async def write_each(ask: Callable[[list[Command]], Awaitable[list[Any]]], edits: Sequence[Edit]) -> None:
     """Sends edits in one pipeline, each as its own transaction. An edit that is refused gets a `problem`."""
     writes = [each.commands if len(each.commands) == 1 else [(b"MULTI",), *each.commands, (b"EXEC",)] for each in edits]
-    replies = iter(await ask(list(chain.from_iterable(writes))))
+    results = await ask(list(chain.from_iterable(writes)))
+    if not any(isinstance(result, (Exception, list)) for result in results):
+        return
+    replies = iter(results)
     for edit, commands in zip(edits, writes, strict=True):
         *queued, last = islice(replies, len(commands))
         check_results(edit, [*queued, *last] if isinstance(last, list) else [*queued, last])
@@ -80,18 +84,34 @@ def check_results(edit: Edit, results: list[Any]) -> None:
         edit.problem = problem_of(error)
 
 
-def small_commands(key: Key, replaces: bool, expires_at: int | None, has_pxat: bool) -> list[Command]:
-    if key.type == STRING and has_pxat:
-        expiry = () if expires_at is None else (b"PXAT", b"%d" % expires_at)
-        condition = () if replaces else (b"NX",)
-        return [(b"SET", key.name, key.value, *expiry, *condition)]
+def set_command(key: Key, expires_at: int | None, replaces: bool) -> Command:
+    """Writes a loaded string. Requires Redis 6.2."""
+    expiry = () if expires_at is None else (b"PXAT", b"%d" % expires_at)
+    condition = () if replaces else (b"NX",)
+    return (b"SET", key.name, key.value, *expiry, *condition)
+
+
+def staging_commands(key: Key, expires_at: int | None, replaces: bool) -> list[Command]:
+    """Writes a loaded key of any type, through a staging name."""
     staging = staging_name(key.name)
-    fill = (VERBS[key.type].add, staging, *arguments(key.type, key.value))
-    return [fill, *naming_commands(staging, key.name, expires_at, replaces)]
+    return [_fill_command(key, staging), *naming_commands(staging, key.name, expires_at, replaces)]
+
+
+def creating_commands(key: Key, expires_at: int | None) -> list[Command]:
+    """Writes a loaded key whose name is certain to be free when the commands run."""
+    return [_fill_command(key, key.name), *expiry_commands(key.name, expires_at)]
+
+
+def _fill_command(key: Key, name: bytes) -> Command:
+    return (VERBS[key.type].add, name, *arguments(key.type, key.value))
+
+
+def expiry_commands(name: bytes, expires_at: int | None) -> list[Command]:
+    return [] if expires_at is None else [(b"PEXPIREAT", name, b"%d" % expires_at)]
 
 
 def naming_commands(staging: bytes, name: bytes, expires_at: int | None, replaces: bool) -> list[Command]:
-    expiry: list[Command] = [] if expires_at is None else [(b"PEXPIREAT", staging, b"%d" % expires_at)]
+    expiry = expiry_commands(staging, expires_at)
     if replaces:
         return [*expiry, (b"RENAME", staging, name)]
     return [*expiry, (b"RENAMENX", staging, name), (b"UNLINK", staging)]
