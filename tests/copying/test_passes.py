@@ -72,13 +72,15 @@ async def test_a_key_that_was_equal_and_then_evicted_is_missed(old, start_redis,
     assert "db0 same" in named(report.differences)[MISSING]
 
 
-@pytest.mark.parametrize("doubt", ["hidden writes", "hidden evictions", "Riverbus source", "too many names"])
+@pytest.mark.parametrize("doubt", ["hidden writes", "hidden evictions", "Riverbus source", "replica", "too many names"])
 async def test_all_keys_are_read_again_in_case_of_doubt(old, new, reads, monkeypatch, doubt):
     source, target = (new, old) if doubt == "Riverbus source" else (old, new)
     await rehearse(source, target, reads)
     await source("INCR changed")
     hidden = {"hidden writes": (SOURCE, b"commandstats"), "hidden evictions": (TARGET, b"stats")}.get(doubt)
     rewrite(monkeypatch, lambda side, words, reply: b"" if (side.title, words[-1]) == hidden else reply)
+    if doubt == "replica":
+        monkeypatch.setattr(server.Server, "is_replica", property(lambda side: side.title == SOURCE))
     if doubt == "too many names":
         monkeypatch.setattr(survey, "COPY_REMEMBERED_BYTES_MAX", 10)
     report = await copy(source, target, **FINAL)

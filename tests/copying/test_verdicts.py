@@ -9,6 +9,7 @@ import pytest
 from riverbus.client.globs import compile_glob
 from riverbus.copying.copier import SOURCE
 from riverbus.copying.report import EVICTED, MISSING
+from riverbus.copying.server import Server, Stopped
 from riverbus.copying.usage import REFUSED_BY_RIVERBUS
 from riverbus.core.model.glob import Glob
 from tests.copying.sides import Side, after, copy, named, rewrite
@@ -92,6 +93,13 @@ async def test_a_crowded_young_replica_with_a_module(old, new, monkeypatch):
     assert list(report.not_checked) == ["the master's clients and their commands", "earlier commands"]
     assert "8,999,999 clients" in report.obstacles[0]
     assert "modules search" in report.advice[0]
+
+
+async def test_a_node_without_a_quorum_is_not_called_a_replica(old, new, monkeypatch):
+    monkeypatch.setattr(Server, "is_replica", property(lambda server: server.is_riverbus))
+    for source, target in ((old, new), (new, old)):
+        with pytest.raises(Stopped, match="has no quorum"):
+            await copy(source, target)
 
 
 async def test_notifications_that_the_target_sends_are_no_obstacle(old, new):

@@ -25,6 +25,8 @@ async def check_target(target: Server) -> None:
 
 
 async def _check_mode(server: Server) -> None:
+    if server.is_riverbus and server.is_replica:  # a node calls itself a replica while it cannot deliver
+        raise Stopped(f"{server} has no quorum, or cannot serve for another reason: run riverbus doctor there")
     if server.mode == "cluster":
         await _check_one_shard(server)
     elif server.mode != "standalone":

@@ -49,8 +49,10 @@ class Survey:
         """True if the keys that were equal are known to be equal still, and all other keys are remembered."""
         if self._size > COPY_REMEMBERED_BYTES_MAX:
             return False
-        if self.source.is_riverbus or self.writes_before is None or self.evicted_before is None:
-            return False  # a node of Riverbus counts only the writes of its own clients
+        # A node of Riverbus counts only its own clients' writes, and a replica does not count a full resynchronization.
+        counts_all_writes = not self.source.is_riverbus and not self.source.is_replica
+        if not counts_all_writes or self.writes_before is None or self.evicted_before is None:
+            return False
         is_source_unchanged = await calls.count_writes(self.source) == self.writes_before
         return is_source_unchanged and await count_evicted(self.target) == self.evicted_before
 
