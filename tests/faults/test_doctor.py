@@ -11,6 +11,7 @@ import re
 import resource
 import signal
 import socket
+import time
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from random import Random
@@ -87,13 +88,14 @@ async def plant_by_clients(cluster: Cluster, bus: riverbus.Bus, sleeper: socket.
         answer = await asyncio.to_thread(admin_client.ask, cluster.node(1).data, path, method="POST", given={"node": 1})
         assert answer[0] == 200, answer
     await come_too_late(bus)
+    old_id = f"{int(time.time() - 7200) * 1000}-1"
     for command in (
         "ACL SETUSER guest on nopass",
         "BUS.RULE SET busy COUNT 20",
-        "XADD jobs 1-1 send mail",
+        f"XADD jobs {old_id} send mail",
         "XGROUP CREATE jobs unread 0",
         "XGROUP CREATE jobs held $",
-        "XCLAIM jobs held stuck 0 1-1 FORCE IDLE 7200000",
+        f"XCLAIM jobs held stuck 0 {old_id} FORCE IDLE 7200000",
     ):
         await bus.execute(*command.split())
     sleeper.connect(("127.0.0.1", cluster.node(1).resp_port))

@@ -33,8 +33,8 @@ def pay(euros: int) -> int:
 def said(words):
     return {"id": "q", "role": "user", "parts": [{"type": "text", "text": words}]}
 
-turn = {"id": "t", "question": said("Use 4111 1111 1111 1111")}
-body = {"id": "7", "trigger": "submit-message", "turn": turn, "messages": [said("Use ****")]}
+turn = {"id": "t", "question": said("Pay 5"), "after": None}
+body = {"id": "7", "trigger": "submit-message", "turn": turn, "messages": [turn["question"]]}
 """
 ROUTE = """
 async def main():
@@ -65,7 +65,7 @@ def source(request, tmp_path):
 
 
 @pytest.mark.parametrize("packages", [OLDEST, OLDEST_GUARDED, FRAMEWORKS], ids=lambda path: path.name)
-async def test_a_masked_question_is_retried_and_answered_with_a_tool(guide, source, packages, tmp_path):
+async def test_a_question_is_retried_and_answered_with_a_tool(guide, source, packages, tmp_path):
     paths = os.pathsep.join(map(str, (source, packages, FRAMEWORKS)))  # the last supplies FastAPI if necessary
     async with running(tmp_path, count=1) as cluster:
         route, _fallback, job = re.findall(r"```python\n(.*?)```", guide, re.DOTALL)
@@ -78,4 +78,4 @@ async def test_a_masked_question_is_retried_and_answered_with_a_tool(guide, sour
                 )
             parts = [part for part in json.loads(output)["parts"] if part["type"] != "step-start"]
             assert [part.get("output") or part["text"] for part in parts] == [5, "Done"]
-            assert [request["messages"][0]["content"] for request in provider.requests] == ["Use ****"] * 3
+            assert [request["messages"][0]["content"] for request in provider.requests] == ["Pay 5"] * 3

@@ -9,6 +9,7 @@ import hiredis
 import pytest
 
 from riverbus.core.consensus.barriers import Barriers
+from riverbus.core.sessions.access_lease import AccessLease
 from riverbus.sim.clients import SimConnection, command
 from riverbus.sim.world import Options, World
 from tests.sim.gateway_mutants import QUIET
@@ -61,6 +62,10 @@ def words_of(line):
     return [word.encode() for word in shlex.split(line)]
 
 
+def spy(owner, name):
+    return patch.object(owner, name, autospec=True, side_effect=getattr(owner, name))
+
+
 class Caller:
     """A client whose pipelines arrive in one piece."""
 
@@ -76,13 +81,15 @@ class Caller:
         assert self._world.clock.run_for(5, lambda: len(self._replies) >= len(lines))
         return list(self._replies)
 
-    def round_trips(self, text, errors=0, times=KEYS):
+    def round_trips(self, text, errors=0, times=KEYS, may_repeat=True):
         self.do("FLUSHALL")
         self._world.clock.run_for(0.2)  # further entries free the keys
         replica = self._world.leader_of(0, self._world.nodes).engine.shards[0].replica
         before = replica.proposed_index
-        with patch.object(Barriers, "submit", autospec=True, side_effect=Barriers.submit) as read_indexes:
+        with spy(Barriers, "submit") as read_indexes, spy(AccessLease, "_on_read_index") as renewals:
             replies = self.do(text, times)
+        if renewals.called and may_repeat:  # the periodic renewal of an access lease is not the pipeline's round trip
+            return self.round_trips(text, errors, times, may_repeat=False)
         assert len([reply for reply in replies if isinstance(reply, hiredis.ReplyError)]) == errors, (text, replies)
         return replica.proposed_index - before + read_indexes.call_count
 
