@@ -9,7 +9,6 @@ import hiredis
 import pytest
 
 from riverbus.core.consensus.barriers import Barriers
-from riverbus.core.sessions.access_lease import AccessLease
 from riverbus.sim.clients import SimConnection, command
 from riverbus.sim.world import Options, World
 from tests.sim.gateway_mutants import QUIET
@@ -86,9 +85,10 @@ class Caller:
         self._world.clock.run_for(0.2)  # further entries free the keys
         replica = self._world.leader_of(0, self._world.nodes).engine.shards[0].replica
         before = replica.proposed_index
-        with spy(Barriers, "submit") as read_indexes, spy(AccessLease, "_on_read_index") as renewals:
+        with spy(Barriers, "submit") as read_indexes, spy(Barriers, "add") as reads:
             replies = self.do(text, times)
-        if renewals.called and may_repeat:  # the periodic renewal of an access lease is not the pipeline's round trip
+        has_strict_read = any(call.args[3] for call in reads.call_args_list)
+        if has_strict_read and may_repeat:  # it may be the periodic renewal of an access lease, which then is not due
             return self.round_trips(text, errors, times, may_repeat=False)
         assert len([reply for reply in replies if isinstance(reply, hiredis.ReplyError)]) == errors, (text, replies)
         return replica.proposed_index - before + read_indexes.call_count
