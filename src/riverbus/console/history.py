@@ -5,6 +5,7 @@ The node that is asked answers from its own replica, which may be some milliseco
 
 from __future__ import annotations
 
+import codecs
 import re
 from collections.abc import Callable
 from functools import partial
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
 _SLOTS_MAX = 200
 _COUNTED_BYTES_PER_US = 100_000  # counting reads only the summaries of chunks
 _PATH = re.compile(r"\$((?:\.[^.\[\]=\s]+|\[\d{1,9}\])+)\s*(?:==?\s*(.*))?", re.DOTALL)
+_ESCAPES = codecs.lookup("raw_unicode_escape")  # looked up now, because that imports a module
 _PLAIN_BACKSLASH = re.compile(r"\\(?!u[0-9a-fA-F]{4})")
 _KINDS = {int(kind): kind.name.lower() for kind in Kind}
 
@@ -114,7 +116,8 @@ def _as_read(body: bytes) -> str:
     text = body.decode(errors="backslashreplace")
     if "\\" in text:
         text = text.replace("\\\\", "\\").replace("\\\\", "\\").replace("\\/", "/").replace('\\"', '"')
-        text = _PLAIN_BACKSLASH.sub(r"\\u005c", text).encode("raw_unicode_escape").decode("raw_unicode_escape")
+        escaped, _ = _ESCAPES.encode(_PLAIN_BACKSLASH.sub(r"\\u005c", text))
+        text, _ = _ESCAPES.decode(escaped)
         text = text.encode("utf-16", errors="surrogatepass").decode("utf-16", errors="replace")  # joins surrogate pairs
     return normalize("NFC", text).replace('": ', '":')
 
