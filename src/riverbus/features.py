@@ -74,6 +74,7 @@ SIGNED_IDS = 15  # resuming a private channel needs a signed ID, or an admission
 HOOK_TAGS = 15  # a webhook event has the tag of its log entry, which makes its ID unique among all clusters
 INFO_CHANGES = 15  # replacing a presence member's info is no departure, and queues no webhook events
 FOLLOWER_READS = 15  # a follower's request for a read index states its term, and counts toward the quorum
+LOGGED_SEQUENCES = 15  # the log can hold a sequence's commands themselves, so that it needs no draft
 
 # The same for operators. `riverbus upgrade`, doctor and the console show these, and upgrading.md has a row for each.
 NEW_FEATURES: tuple[tuple[int, str], ...] = (
@@ -86,4 +87,5 @@ NEW_FEATURES: tuple[tuple[int, str], ...] = (
     (HOOK_TAGS, "webhook IDs that are never reused"),
     (INFO_CHANGES, "changes of user_info without webhook events"),
     (FOLLOWER_READS, "faster reads at followers"),
+    (LOGGED_SEQUENCES, "faster pipelines that mix reads and writes"),
 )

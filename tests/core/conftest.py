@@ -6,6 +6,7 @@ from functools import partial
 
 import pytest
 
+from riverbus.core.handlers.scripting import gathering
 from riverbus.core.model.rules import SHARED, UNLIMITED
 from riverbus.core.sessions.pipeline import Pipeline
 from riverbus.core.sessions.scripting import Scripting
@@ -52,6 +53,19 @@ def slow_path(monkeypatch):
 def own_ways(monkeypatch):
     """Lets only scripts travel in sequences. Other commands start as those do that a leader has sent back."""
     monkeypatch.setattr(Pipeline, "may_mix", lambda _: False)
+
+
+@pytest.fixture
+def on_drafts(monkeypatch):
+    """Makes every sequence run on the leader's draft, as one with a script or a transaction does."""
+    monkeypatch.setattr(gathering, "LOGGED_SEQUENCES", UNLIMITED)
+
+
+@pytest.fixture(params=["logged", "on_drafts"])
+def each_sequence(request):
+    if request.param == "on_drafts":
+        request.getfixturevalue("on_drafts")
+    return request.param
 
 
 @pytest.fixture(params=["draft", "slow_path"])

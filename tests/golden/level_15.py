@@ -8,12 +8,18 @@ from __future__ import annotations
 
 from riverbus.commands import (
     Expire,
+    GetString,
+    Increase,
     LevelSet,
+    ListPush,
+    PopFirst,
+    Publish,
     PublishOnce,
     RuleChange,
     SAdd,
     SetString,
     StepClock,
+    Transaction,
     WebClientAdmitted,
     WebClientLeft,
     WebClientOpen,
@@ -63,5 +69,21 @@ _ADMISSIONS = (
     WebClientAdmitted(b"1:admitted", b"15.0", b"\x90"),  # of another connection, so it does nothing
     WebClientLeft(b"1:admitted", b"15.1"),
 )
+_POP = PopFirst((b"15:queue",), "left", timeout_ms=0)
+_COUNT = Increase(b"15:count", 1)
+_SEQUENCE = Transaction(
+    (),
+    (
+        _COUNT,
+        GetString(b"15:count"),
+        ListPush(b"15:queue", (b"job",)),
+        _POP,
+        Publish(b"15:news", PUBLISH, [b"m"]),
+        _COUNT,
+        _POP,
+        _COUNT,
+    ),
+    is_sequence=True,
+)  # it stops at the second pop
 FRAMES_OF_15 = (ReadRequest(1, 5, bytes(range(8)), may_use_lease=True),)
-ENTRIES_OF_15 = (LevelSet(15), *_RULES, *_APART, *_IN_PIECES, *_ADMISSIONS, *_CLOCKS)
+ENTRIES_OF_15 = (LevelSet(15), *_RULES, *_APART, *_IN_PIECES, *_ADMISSIONS, _SEQUENCE, *_CLOCKS)

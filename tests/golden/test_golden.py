@@ -267,6 +267,7 @@ def test_stored_rules_streams_and_deadlines_of_level_15_have_their_values(tmp_pa
     assert [each.body for each in machine.range(b"15:jobs", ID_MIN, ID_MAX)] == [b"wake"]
     assert space.find(b"15:jobs").groups[b"workers"].pending.length == 2
     assert space.tables.kept_keys.count == 1
+    assert (space.find(b"15:count").value, space.find(b"15:queue")) == (b"2", None)
     assert (space.store.clock.jumped_ms, space.store.clock.ahead_ms) == (level_15.JUMP_MS, 0)
     assert {space.find(name).expire_ms for name in (b"15:dated", b"15:set", b"15:jobs")} == {level_15.DATE_MS}
 

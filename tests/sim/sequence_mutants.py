@@ -4,12 +4,14 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 from riverbus import limits
-from riverbus.commands import LoggedRead, Order, keys_of
+from riverbus.commands import GetString, LoggedRead, Order, keys_of
 from riverbus.core.handlers.scripting import answering, leader, sending, sequence
 from riverbus.core.handlers.scripting.gathering import GatheredPipeline
 from riverbus.core.handlers.scripting.sequence import CommandSequence
 from riverbus.core.sessions import pipeline, writing
 from riverbus.core.sessions.pipeline import Pipeline
+from riverbus.core.state import logged_sequences
+from riverbus.core.state.execute import READS
 from tests.sim import sequence_stories as stories
 from tests.sim.mutants import Mutant
 
@@ -82,6 +84,22 @@ def deferred_reads_come_first():
     return patch.object(leader, "LoggedRead", lambda number, _, read: LoggedRead(number, 0, read))
 
 
+def logged_pop_never_blocks():
+    return patch.object(logged_sequences, "may_block", lambda _: False)
+
+
+def only_its_own_node_runs_a_logged_read():
+    get = READS[GetString]
+    return patch.dict(READS, {GetString: lambda space, *rest: get(space, *rest) if space.counts_reads else None})
+
+
+def logged_pop_overtakes_a_blocked_client():
+    def hasty(gathered, pop):
+        gathered.pops[len(gathered.steps)] = pop.keys[0], None
+
+    return patch.object(GatheredPipeline, "_add_pop", hasty)
+
+
 def reads_await_no_read_index():
     add = sending._Sender.add
 
@@ -149,6 +167,9 @@ DIRECTED_SEQUENCE_MUTANTS = {
     transaction_is_sent_back_in_part: stories.a_transaction_with_a_large_reply_is_sent_back,
     large_replies_are_logged: stories.a_large_reply_stays_out_of_the_log,
     deferred_reads_come_first: stories.a_deferred_read_lies_between_two_writes,
+    logged_pop_never_blocks: stories.a_logged_sequence_meets_an_empty_list,
+    only_its_own_node_runs_a_logged_read: stories.a_logged_sequence_stops_at_a_large_read,
+    logged_pop_overtakes_a_blocked_client: stories.a_logged_pop_follows_a_blocked_client,
     reads_await_no_read_index: stories.a_node_that_is_behind_gets_a_sequence_of_reads,
     stamp_of_the_user_is_ignored: stories.a_user_loses_a_right_while_its_reads_wait,
     gathering_checks_no_rights: stories.a_sequence_has_a_forbidden_command,

@@ -5,6 +5,8 @@ from random import Random
 from unittest.mock import patch
 
 from riverbus import limits
+from riverbus.core.handlers.scripting import gathering
+from riverbus.core.model.rules import UNLIMITED
 from riverbus.sim.clients import SimConnection, command
 from riverbus.sim.scenario import ANSWER_S
 from tests.sim.stories import expect
@@ -15,6 +17,7 @@ LARGE = b"x" * LARGE_BYTES
 SET_LARGE = f"lea: SET large x*{LARGE_BYTES}"
 SET_PAGE = f"lea: SET page p*{len(PAGE)}"
 OK, QUEUED = b"OK", b"QUEUED"
+on_drafts = patch.object(gathering, "LOGGED_SEQUENCES", UNLIMITED)
 
 
 class Piper:
@@ -60,6 +63,7 @@ def without_proposals(stage):
     return patch.object(stage.leader.engine.clocks, "stamp", lambda _: None)
 
 
+@on_drafts
 def a_sequence_follows_a_write(stage):
     """Its effects would come first in their entry."""
     pia = begin(stage)
@@ -95,6 +99,7 @@ def each_command_of_a_sequence_runs_once(stage):
     expect(stage.play("bob: GET k"), "2")
 
 
+@on_drafts
 def a_write_with_a_large_reply_is_sent_back(stage):
     pia = begin(stage)
     stage.play(SET_LARGE)
@@ -107,6 +112,7 @@ def a_transaction_with_a_large_reply_is_sent_back(stage):
     expect(pia.ask("INCR k; MULTI; INCR k; GET large; EXEC"), [1, OK, QUEUED, QUEUED, [2, LARGE]])
 
 
+@on_drafts
 def a_large_reply_stays_out_of_the_log(stage):
     pia = begin(stage)
     stage.play(SET_LARGE, SET_PAGE)
@@ -123,10 +129,33 @@ def a_large_reply_stays_out_of_the_log(stage):
     expect(max(sizes) < 1000, True)
 
 
+@on_drafts
 def a_deferred_read_lies_between_two_writes(stage):
     pia = begin(stage)
     stage.play(SET_PAGE)
     expect(pia.ask("APPEND page x; GET page; DEL page"), [len(PAGE) + 1, PAGE + b"x", 1])
+
+
+def a_logged_sequence_meets_an_empty_list(stage):
+    pia = begin(stage)
+    pia.send("RPUSH q a; BLPOP q 0; BLPOP q 0; INCR k")
+    expect(stage.play("wait 0.1", "bob: EXISTS k"), "0")
+    stage.play("bob: RPUSH q b")
+    expect(pia.replies(), [1, [b"q", b"a"], [b"q", b"b"], 1])
+
+
+def a_logged_sequence_stops_at_a_large_read(stage):
+    """The leader would otherwise count twice, which its own clients would see."""
+    pia = begin(stage)
+    stage.play(SET_LARGE)
+    expect(pia.ask("INCR k; GET large; INCR k"), [1, LARGE, 2])
+    expect(stage.play("lea: GET k"), "2")
+
+
+def a_logged_pop_follows_a_blocked_client(stage):
+    pia = begin(stage)
+    stage.play("ann< BLPOP q 0", "wait 0.1")
+    expect(pia.ask("INCR k; RPUSH q a b; BLPOP q 0"), [1, 2, [b"q", b"b"]])
 
 
 def a_node_that_is_behind_gets_a_sequence_of_reads(stage):

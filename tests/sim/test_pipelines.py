@@ -51,7 +51,9 @@ def test_mixed_pipelines_keep_their_promises_at_nodes_and_gateways(request):
 
     def count_result(sequence, result):
         if sequence.gathered.is_mixed and type(result) is ScriptAnswers:
-            figures.update(sequences=1, sent_back=int(result.verdict == "slow path"))
+            is_sent_back = result.verdict == "slow path" and len(result.replies) < len(sequence.gathered.steps)
+            prefix = "logged_" if sequence.gathered.is_logged else ""
+            figures.update({f"{prefix}sequences": 1, f"{prefix}sent_back": int(is_sent_back)})
         on_result(sequence, result)
 
     def count_reply(client, reply):
@@ -63,6 +65,7 @@ def test_mixed_pipelines_keep_their_promises_at_nodes_and_gateways(request):
         return deferred_reads.run_read(space, read)
 
     reach = {"sequences": 50, "deferred_reads": 20, "sent_back": 5, "at_gateways": 50}
+    reach |= {"logged_sequences": 20, "logged_sent_back": 2}
     changes = PLAIN | {"transactors": 2, "has_small_drafts": True}
     options = Options(0, chaos_s=8.0, publishes_per_s=5.0, gateways=(1, 2), changes=changes)
     kind = Kind(options, reach=reach, measure=lambda *_: {name: figures.pop(name, 0) for name in reach})

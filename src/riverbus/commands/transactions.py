@@ -56,6 +56,7 @@ class Transaction(NamedTuple):
     earlier_reply_bytes: Count = 0  # from level 11 on: what other shards or its node take from the reply limit
     function_stamps: tuple[bytes, ...] = ()  # from level 12 on: it conflicts if one is gone (core/model/libraries.py)
     allows_oom: bool = False  # from level 12 on: it has the writes of scripts with that flag
+    is_sequence: bool = False  # from level 15 on: it is not atomic, and may stop early (core/state/logged_sequences.py)
 
 
 @command("", log=210, level=LARGE_WRITES, work=lambda _: 0)

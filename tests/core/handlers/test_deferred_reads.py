@@ -33,6 +33,8 @@ READS = {
     "KEYS x*": [b"SET", b"x" * 900, b"v"],
 }
 
+pytestmark = pytest.mark.usefixtures("on_drafts")
+
 
 @pytest.fixture
 def as_follower(monkeypatch):
@@ -122,7 +124,7 @@ def test_a_read_counts_as_one_hit(node, client):
 @pytest.mark.parametrize("text", [REQUEST, "MULTI; INCR l; GET page; EXEC", f"MULTI; GET page; {COUNT}; EXEC"])
 def test_an_entry_has_a_bounded_size_of_replies_and_keeps_none(node, client, text):
     set_page(client, PAGE * 10)
-    per_entry = limits.DRAFT_DEFERRED_BYTES // len(PAGE * 10) + 1
+    per_entry = limits.SEQUENCE_REPLIES_BYTES // len(PAGE * 10) + 1
     _, commits, _ = measure(client, text, 2 * per_entry + 1)
     assert commits == 3
     assert not node.machines[0].keyspace.entry.read_replies

@@ -12,6 +12,8 @@ from tests.faults.failing_incr import planted
 
 SCRIPT = "EVAL \"redis.call('incr', 'k') redis.call('publish', 'c', 'x') redis.pcall('incr', 'poison')\" 2 k poison"
 
+pytestmark = pytest.mark.usefixtures("on_drafts")
+
 
 def broken(*_):
     raise KeyError

@@ -158,6 +158,7 @@ def steps(monkeypatch):
 
 
 @pytest.mark.full
+@pytest.mark.usefixtures("each_sequence")
 @pytest.mark.parametrize("seed", [0, *map(variation, range(1, 4))])
 @pytest.mark.parametrize("situation", ["plain", "events", "aging", "cold", "full", "restricted"])
 def test_a_pipeline_does_what_its_commands_do_one_by_one(situation, seed, steps, monkeypatch):

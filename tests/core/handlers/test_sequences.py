@@ -16,6 +16,8 @@ from tests.core.real_scripts import with_lua
 COUNT = "EVAL \"return redis.call('incr', KEYS[1])\" 1 k"
 LARGE = b"v" * (limits.DEFERRED_REPLY_BYTES + 1)
 
+pytestmark = pytest.mark.usefixtures("each_sequence")
+
 
 @pytest.fixture
 def node():
@@ -31,7 +33,7 @@ def under_way(client, text):
     client.send(*parsed(text))
     client.node.advance(0)
     [write] = client.node.queues[0]
-    assert type(write.commands[0]) is ScriptCalls
+    assert type(write.commands[0]) is ScriptCalls or write.commands[0].is_sequence
     return write
 
 
@@ -124,7 +126,7 @@ def test_each_command_is_counted_once_even_if_it_is_sent_back(node, client):
     assert sum(counters.latencies["get"].counts) == 2
 
 
-def test_the_journal_knows_who_published_in_a_sequence(node):
+def test_the_journal_knows_who_published_in_a_sequence(node, each_sequence):
     plain, first, second = clients = [node.connect() for _ in range(3)]
     plain.send(*parsed("PUBLISH a 0"))
     for client in clients[1:]:
@@ -132,7 +134,9 @@ def test_the_journal_knows_who_published_in_a_sequence(node):
     node.settle()
     [page] = node.registry.journal.pages[0]
     senders = [page.sent_of(run, run.first)[1] for run in page.runs_of(hash(b"a"))]
-    assert senders == [each.session.id for each in (first, first, second, second, plain)]
+    in_sequences = [first, first, second, second]
+    in_order = [plain, *in_sequences] if each_sequence == "logged" else [*in_sequences, plain]  # effects come first
+    assert senders == [each.session.id for each in in_order]
 
 
 # --- failures ---------------------------------------------------------------------------------------------------------
@@ -289,7 +293,7 @@ def test_a_client_that_never_reads_gets_a_bounded_output(node, client, text):
     client.send(*parsed(text) * 1000)
     node.settle()
     made_bytes = len(client.output.data) + client.session.reply_bytes
-    assert made_bytes < limits.OUTBOX_UNREAD_BYTES + 2 * limits.DRAFT_DEFERRED_BYTES
+    assert made_bytes < limits.OUTBOX_UNREAD_BYTES + 2 * limits.SEQUENCE_REPLIES_BYTES
 
 
 @pytest.mark.parametrize("read", [GetString(b"k" * 10_000), MGet((b"k" * 10_000,))], ids=["batched", "direct"])

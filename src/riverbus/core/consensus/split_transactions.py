@@ -23,7 +23,7 @@ from riverbus.messages import BusError
 def make_long(write: Write) -> None:
     """Sets a write up to be encoded and applied in parts, if it is a single transaction."""
     [transaction, *others] = write.commands
-    if type(transaction) is Transaction and not others:
+    if type(transaction) is Transaction and not transaction.is_sequence and not others:
         write.long = _cut(transaction)
         write.grace_s = limits.LONG_WRITE_GRACE_S if len(transaction.commands) > limits.SHORT_WORK_MAX else 0.0
 

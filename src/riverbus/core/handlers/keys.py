@@ -17,7 +17,7 @@ from typing import Any, Self
 
 from riverbus import commands, limits
 from riverbus._native import NotYet
-from riverbus.commands import FACTS
+from riverbus.commands import FACTS, keys_of
 from riverbus.core.handlers.parts import (
     LOOKUP_US,
     SEEDED,
@@ -74,16 +74,28 @@ def xclaim(session: Session, command: commands.XClaim) -> Reply:
 
 
 def read(session: Session, command: Any) -> Reply:
-    """Carries out any command that asks about the one key it names."""
-    backend, key = session.backend, command.key
-    shard = backend.shard_of(key)
+    """Carries out any command that asks about the keys it names. MGET and EXISTS may span several shards."""
+    if FACTS[type(command)].one_shard and is_across_shards(session.backend, command):
+        return CROSS_SHARD
     if type(command) in SEEDED:
         command = command._replace(seed=new_seed(session.registry))
-    return read_shards(session, (shard,), partial(backend.query, shard, LongRead(command)))
+    parts = by_shard(session, command)
+    touches = type(command) is commands.Exists and command.command == "touch"
+    return read_shards(session, sorted(parts), partial(_read_parts, session, command, parts), touches=touches)
+
+
+def _read_parts(session: Session, command: Any, parts: dict[int, Any]) -> Reply:
+    """Returns the reply to a read, or a task that makes it. `parts` has each shard's part of the command."""
+    replies = [session.backend.query(shard, LongRead(part)) for shard, part in parts.items()]
+    session.registry.queue.left -= len(keys_of(command)) - 1
+    reply = replies[0] if len(replies) == 1 else put_together(command, replies)
+    if type(command) is commands.MGet and sum(map(len, filter(None, reply))) > session.pipeline.room_bytes:
+        return REPLY_TOO_LARGE
+    return reply
 
 
 class KeyRead(Read):
-    """A read of one key, which is answered in a batch with those of other connections."""
+    """A read of keys in one shard, which is answered in a batch with those of other connections."""
 
     __slots__ = ()
 
@@ -115,35 +127,14 @@ class KeyRead(Read):
                     pass  # the pipeline asks again
                 finally:
                     volume.may_block = True
-                queue.left -= size // BYTES_PER_US
+                queue.left -= size // BYTES_PER_US + len(read.channels) - 1
             if not size and not read.session.is_closed:
                 counters.keyspace_hits = hits_before  # it is read again
-                produce = partial(backend.query, shard, LongRead(command))
+                produce = partial(_read_parts, read.session, command, {shard: command})
                 read.session.pipeline.answer_with(read.session.pipeline.adopt(read), produce, error)
 
 
 # --- of several -------------------------------------------------------------------------------------------------------
-
-
-def read_together(session: Session, command: commands.Combine | commands.CombineCount | commands.PfCount) -> Reply:
-    """Carries out a read whose keys must be of one shard."""
-    if is_across_shards(session.backend, command):
-        return CROSS_SHARD
-    shard = session.backend.shard_of(command.keys[0])
-    return read_shards(session, (shard,), partial(session.backend.query, shard, LongRead(command)))
-
-
-def mget(session: Session, command: commands.MGet) -> Reply:
-    backend, parts = session.backend, by_shard(session, command)
-
-    def produce() -> Reply:
-        replies = [backend.query(shard, part) for shard, part in parts.items()]
-        values = put_together(command, replies)
-        assert isinstance(values, list)
-        is_too_large = sum(len(value) for value in values if value is not None) > session.pipeline.room_bytes
-        return REPLY_TOO_LARGE if is_too_large else values
-
-    return read_shards(session, sorted(parts), produce)
 
 
 def mset(session: Session, command: commands.MSet) -> Reply:
@@ -171,16 +162,6 @@ def delete(session: Session, command: commands.Del) -> Reply:
 
 def _deleted_count(results: list[Any]) -> Reply:
     return joined([count for [count] in results])
-
-
-def exists(session: Session, command: commands.Exists) -> Reply:
-    parts = by_shard(session, command)
-
-    def produce() -> Reply:
-        session.registry.queue.spend(len(command.keys))
-        return joined([session.backend.query(shard, part) for shard, part in parts.items()])
-
-    return read_shards(session, sorted(parts), produce, touches=command.command == "touch")
 
 
 def flush_all(session: Session, command: commands.FlushAll) -> Reply:

@@ -261,9 +261,7 @@ class BlockingPop(BlockingWrite):
         self.is_asking = False
         if self._has_left:
             if isinstance(command, PopFirst) and isinstance(result, list):
-                until = session.backend.time() + limits.POP_GRACE_S
-                undoing = _undoing(command, result, self._write_claim.keys[0], self._expire_ms)
-                _put_back(session, undoing, until)
+                undo_pop(session, command, result, self._write_claim.keys[0], self._expire_ms)
             self._pass_on()
         elif result is None or result is NULL_ARRAY or isinstance(result, BusError):
             if self._last_reply is None:
@@ -312,8 +310,8 @@ class BlockingPop(BlockingWrite):
             registry.ask_for_turn()
 
 
-def _undoing(command: PopFirst, reply: list[Any], expected_key: bytes, expire_ms: int | None) -> PutBack:
-    """Returns the command that puts the elements of a pop's reply back into their key."""
+def undo_pop(session: Session, command: PopFirst, reply: list[Any], expected_key: bytes, expire_ms: int | None) -> None:
+    """Puts the elements of a pop's reply back into their key. `expire_ms` is the expiry that `expected_key` had."""
     database, _ = split_name(expected_key)
     key = stored_name(reply[0], database)
     is_single = command.limit is None
@@ -323,7 +321,8 @@ def _undoing(command: PopFirst, reply: list[Any], expected_key: bytes, expire_ms
     else:
         pairs = [reply[1:]] if is_single else reply[1]
         values, scores = zip(*pairs, strict=True)
-    return PutBack(key, values, scores, command.end, expire_ms if key == expected_key else None)
+    undoing = PutBack(key, values, scores, command.end, expire_ms if key == expected_key else None)
+    _put_back(session, undoing, session.backend.time() + limits.POP_GRACE_S)
 
 
 def _put_back(session: Session, command: PutBack, until: float) -> None:

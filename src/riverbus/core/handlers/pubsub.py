@@ -270,8 +270,7 @@ def pubsub_numsub(session: Session, command: commands.PubsubNumsub) -> Reply:
             yield 1
         return items
 
-    topology = session.backend.topology()
-    if "r" in session.flags and topology.node not in topology.leaders:
+    if "r" in session.flags and (topology := session.backend.topology()).node not in topology.leaders:
         # Redis Cluster clients, such as Socket.IO's adapters, sum the counts of all nodes. The master already reports
         # the total, so a replica must report 0.
         return [item for channel in channels for item in (channel, 0)]

@@ -1,8 +1,8 @@
 """Batches the reads of all connections in one event loop iteration, so that they share one read index per shard.
 
-Batching applies to reads of a single key (keys.py) and to XREAD BLOCK (tails.py). Once the read index has passed, a
-single loop answers the whole batch. A short, successful reply is written directly into its reply slot. A long reply or
-an error is left to the connection's general pipeline, which also answers all other kinds of reads.
+Batching applies to reads of keys in one shard (keys.py) and to XREAD BLOCK (tails.py). Once the read index has passed,
+a single loop answers the whole batch. A short, successful reply is written directly into its reply slot. A long reply
+or an error is left to the connection's general pipeline, which also answers all other kinds of reads.
 
 Reads that follow a different kind of command on the same connection pass through the pipeline first. The pipeline then
 starts them as a batch for that one connection (`Registry.start_reads`).

@@ -1,4 +1,4 @@
-"""Handles XRANGE, XREVRANGE, XLEN and BUS.READ, which read the retained messages of a channel or stream.
+"""Handles XRANGE, XREVRANGE, BUS.LEN and BUS.READ, which read the retained messages of a channel or stream.
 
 These commands return messages regardless of which command or protocol wrote them. For example, a message sent with
 PUBLISH appears as an entry with a single field named `message`. XREAD is in tails.py.
@@ -10,7 +10,7 @@ The size of a reply is limited. If a reply would exceed the limit, the client re
 from __future__ import annotations
 
 from riverbus._native import Channel
-from riverbus.commands import BusLen, BusRead, ChannelRange, XLen, XRange
+from riverbus.commands import BusLen, BusRead, ChannelRange, XRange
 from riverbus.core.handlers.reads import query, read_keys
 from riverbus.core.local.state import LocalState, machine_of
 from riverbus.core.loop.steps import LazyArray, streamed
@@ -84,12 +84,10 @@ def xrange(session: Session, command: XRange | ChannelRange) -> Reply:
     return read_keys(session, (name,), produce)
 
 
-def xlen(session: Session, command: XLen | BusLen) -> Reply:
+def bus_len(session: Session, command: BusLen) -> Reply:
     name = command.channel
 
     def produce() -> Reply:
-        if type(command) is XLen:
-            return query(session, name, command)
         view = _channel_history(session, name)
         return 0 if view is None else visible_length(view.channel, view.cut_ms)
 

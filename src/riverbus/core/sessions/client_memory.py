@@ -23,8 +23,8 @@ disconnected.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from itertools import islice
+from collections.abc import Iterable, Sequence
+from itertools import islice, repeat
 
 from riverbus._native import Connections, size_of
 from riverbus.commands import Command
@@ -42,11 +42,17 @@ from riverbus.limits import (
 )
 
 ITEM_BYTES = 32  # the memory of a string, beside its bytes
+_COMMAND_BYTES = 256
 
 
 def command_bytes(command: Command) -> int:
     """Returns about how much memory a command that waits to be carried out holds."""
-    return 256 + size_of(command, ITEM_BYTES)
+    return _COMMAND_BYTES + size_of(command, ITEM_BYTES)
+
+
+def commands_bytes(commands: Sequence[Command]) -> int:
+    """Returns the sum of `command_bytes`, without a Python call for each command."""
+    return _COMMAND_BYTES * len(commands) + sum(map(size_of, commands, repeat(ITEM_BYTES)))
 
 
 class ClientMemory:

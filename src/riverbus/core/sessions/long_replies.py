@@ -47,6 +47,7 @@ from riverbus.messages import (
 CHUNK_BYTES = QUANTUM_US * BYTES_PER_US
 _TASK_BYTES = 1024  # the memory of a reply that has not begun
 _PAIR_US = 30  # to begin with the entries of a stream, however few
+_SHORT_IF_SMALL = frozenset((bytes, list))  # these types have no lazy parts
 _SHAPES: dict[Wrap, str] = {Members: "set", Fields: "map"}
 
 
@@ -135,8 +136,8 @@ class LongReplies:
         """Queues a reply. The keys of `read` are fetched together with those of the other reads that wait."""
         self._enqueue(pending.slot, self._make(pending, produce), read)
 
-    def start(self, pending: PendingReply, produce: Callable[[], Reply]) -> None:
-        """Begins a reply now, and queues what is left of it. No other reply may be waiting."""
+    def start(self, pending: PendingReply, produce: Callable[[], Reply] | Steps) -> None:
+        """Begins a reply now, from a read or its task, and queues what is left of it. No other reply may be waiting."""
         if not self._queue.advance(task := self._make(pending, produce)):
             self._is_parked = self._queue.park(self._on_fetched)
             self._enqueue(pending.slot, task, pending.asked)
@@ -200,16 +201,21 @@ class LongReplies:
             self._session.want_turn()
             self._set_timer()
 
-    def _make(self, pending: PendingReply, produce: Callable[[], Reply]) -> Task[None]:
+    def _make(self, pending: PendingReply, produce: Any) -> Task[None]:
         """Produces a reply, encodes it in steps, and resolves `pending` with it."""
         reads = self._queue.reads
         try:
-            reply = yield from fetching(reads.volume, produce, lookups(self._backend, pending.asked))
+            reply = produce
+            if type(reply) is not GeneratorType:
+                reply = yield from fetching(reads.volume, produce, lookups(self._backend, pending.asked))
             if type(reply) is GeneratorType:
                 reply = yield from self._weighed(reply)
             encoder: BoundedEncoder = self._session.encoder  # type: ignore[assignment]
-            on_size = partial(self._on_size, source_bytes=self.held_bytes)
-            reply = yield from StreamingEncoder(encoder, self._pipeline.room_bytes, on_size).encode(reply)
+            if type(reply) in _SHORT_IF_SMALL and (data := encoder.encode_within(reply, limits.SHORT_REPLY_BYTES)):
+                reply = Encoded(data)
+            else:
+                on_size = partial(self._on_size, source_bytes=self.held_bytes)
+                reply = yield from StreamingEncoder(encoder, self._pipeline.room_bytes, on_size).encode(reply)
         except OSError as error:
             reply = reads.report(error)
         self.held_bytes = 0

@@ -72,7 +72,7 @@ from riverbus.core.model.refusals import NO_AUTH, subscriber_refusal
 from riverbus.core.model.rules import QUORUM
 from riverbus.core.ports.writes import Result, ack_of
 from riverbus.core.sessions import stored_rights
-from riverbus.core.sessions.client_memory import ITEM_BYTES, command_bytes
+from riverbus.core.sessions.client_memory import ITEM_BYTES, command_bytes, commands_bytes
 from riverbus.core.sessions.long_replies import CHUNK_BYTES, BoundedEncoder, LongReplies
 from riverbus.core.sessions.message_barrier import AFTER_MESSAGES, MessageBarrier, is_plain_subscriber
 from riverbus.core.sessions.sequencing import MAY_OPEN, Sequencing, count_without_sequence
@@ -252,7 +252,7 @@ class Pipeline:
         if at < end and not session.is_closing:
             self._arrival = self._backend.note_arrival() if session.writes_in_flight else None
             self.backlog += commands[at:]
-            self._backlog_bytes += sum(map(command_bytes, commands[at:]))
+            self._backlog_bytes += commands_bytes(commands[at:])
             session.is_direct = False
         if not session.is_direct:
             session.mark_dirty()
@@ -537,7 +537,7 @@ class Pipeline:
         self._queue.left -= facts.cost_us
         self._asked = command
         name = self.command_name = facts.name if isinstance(facts.name, str) else facts.name(command)
-        self._session.counters.count_commands((command,))
+        self._session.counters.commands[name] += len(command.payloads) if type(command) is Publish else 1
         if self.owner is self:
             self._session.last_command = name
         try:
@@ -579,7 +579,7 @@ class Pipeline:
         self._arrival = None  # it may be older than the current command
         self.backlog.extendleft(reversed(parts))
         self._session.is_direct = False
-        self._backlog_bytes += sum(map(command_bytes, parts))
+        self._backlog_bytes += commands_bytes(parts)
         self._session.want_turn()
 
     def resume(self) -> None:
@@ -623,8 +623,7 @@ class Pipeline:
             backlog.clear()
             self._backlog_bytes = 0
             return
-        for _ in range(count):
-            self._backlog_bytes -= command_bytes(backlog.popleft())
+        self._backlog_bytes -= commands_bytes([backlog.popleft() for _ in range(count)])
 
     def on_taken(self) -> None:
         """Resumes work that was waiting for output to be written, unless too much is still queued behind a
@@ -672,7 +671,7 @@ class Pipeline:
         if reply is NOTHING:  # the read needs the disk
             self._long.start(pending, produce)
         elif type(reply) is GeneratorType:
-            self._long.start(pending, lambda: reply)
+            self._long.start(pending, reply)
         else:
             pending.resolve(reply)
 

@@ -23,7 +23,7 @@ from __future__ import annotations
 import itertools
 from abc import abstractmethod
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import chain, compress, islice
 from typing import TYPE_CHECKING, ClassVar, Self
@@ -68,8 +68,10 @@ from riverbus.core.sessions.gateways import Gateways
 from riverbus.core.sessions.hung_up import HungUp
 from riverbus.core.sessions.listeners import ListenerGate, SendAway
 from riverbus.core.sessions.masters import Masters
+from riverbus.core.sessions.message_barrier import AFTER_MESSAGES
 from riverbus.core.sessions.relay_problems import RelayProblems
 from riverbus.core.sessions.scripting import Scripting
+from riverbus.core.sessions.sequencing import FREE
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.settings import NodeSettings
 from riverbus.core.sessions.stored_rights import StoredLogs
@@ -171,7 +173,7 @@ class Registry(Delivery):
         self.seeds = 0  # how many random numbers commands have used
         self._first_id = first_client_id(origin)
         self.ids = itertools.count(self._first_id)
-        self._take_directly(handlers if direct is None else direct, batched or {})
+        self._take_directly(handlers if direct is None else direct, batched or {}, FREE if direct is None else ())
         self.gateways = Gateways(self, self.slowlog)
         self.cluster_broadcast = ClusterBroadcast(self, self.gateways.lost_edges, others)
         self.access_lease = AccessLease(backend, others.is_only_node)
@@ -204,11 +206,14 @@ class Registry(Delivery):
         self.counters.connections_opened += 1
         return session
 
-    def _take_directly(self, types: Iterable[type], kinds: Mapping[type, type[Batched]]) -> None:
+    def _take_directly(self, types: Iterable[type], kinds: Mapping[type, type[Batched]], free: Container[type]) -> None:
         """Tells the Rust extension which command types may start without passing through their connection's pipeline.
 
-        These are the plain writes and the reads among `types`, and the types for which `kinds` names a batch class.
+        These are the plain writes, the reads and the `free` commands among `types`, and the types for which `kinds`
+        names a batch class.
         """
+        if len(self.backend.view.shards) > 1:  # a read of several keys may have to be split
+            kinds = {each: kind for each, kind in kinds.items() if kind.takes or "keys" not in each._fields}
         self._kinds = kinds
         facts = {each: FACTS[each] for each in types}
         writes = [(each, it.is_plain, it.name) for each, it in facts.items() if it.is_plain]
@@ -216,6 +221,7 @@ class Registry(Delivery):
         # Read types whose batches accept every command, and which can therefore also be batched from within a pipeline.
         self._read_kinds = {each: kinds[each] for each in reads if each in kinds and kinds[each].takes is None}
         blocking_writes = [each for each in kinds if each not in reads]
+        reads += [each for each in facts if each in free]
         self.connections.set_kinds(writes, reads, blocking_writes, Publish, PUBLISH_NAMES)
 
     def receive(self, sessions: list[Session], inputs: list[list[Command]]) -> list[Session]:
@@ -256,45 +262,52 @@ class Registry(Delivery):
     def _start_batched(
         self, senders: list[Session], commands: list[Command], left: dict[Session, list[Command]]
     ) -> None:
-        """Starts reads, scripts and blocking writes. Commands that are rejected or may have to wait are added to
-        `left`.
+        """Starts reads, commands without keys, scripts and blocking writes. Adds to `left` those that may have to wait.
 
-        This method checks the rows `shard` and `pops` of the start rule (pipeline.py), which the Rust extension skips.
+        This method checks the rows `output`, `shard`, `barrier` and `pops` of the start rule (pipeline.py), where
+        the Rust extension has not.
         """
         batches: dict[type[Batched], list[Batched]] = defaultdict(list)
         claimed = self.blocked.claims.newest
-        last_batched = None
+        kinds = self._kinds
+        last_batched = checked = None
         for session, asked in zip(senders, commands, strict=True):
+            if session is not checked:  # an earlier command may have changed it since the Rust extension checked it
+                checked = session
+                is_ready = session.is_direct and not session.is_alone and session not in left
             facts = FACTS[type(asked)]
             command = in_database(asked, session.database) if session.database else asked
-            kind = self._kinds.get(type(asked))
+            kind = kinds.get(type(asked))
             if kind is not None and kind.takes is not None and not kind.takes(session, command):
                 kind = None
 
-            if facts.order is _READ:
-                would_overtake_pop = bool(claimed) and not claimed.keys().isdisjoint(touched_by(command))
-                would_overtake_batch = kind is None and session is last_batched  # batches start after this loop
-                would_overtake_read = kind is not None and kind.is_alone and session.reads_in_flight > 0
-                needs_pipeline = would_overtake_pop or would_overtake_batch or would_overtake_read
-                needs_pipeline |= kind is None and self.queue.left <= 0
+            if not is_ready or (kind is None and self.queue.left <= 0):
+                must_wait = True
+            elif facts.order is _READ:
+                must_wait = kind is not None and kind.is_alone and session.reads_in_flight > 0
+                if claimed and not claimed.keys().isdisjoint(touched_by(command)):
+                    must_wait = True
+            elif type(asked) in FREE:
+                must_wait = session.protocol == 3 and type(asked) in AFTER_MESSAGES and session.is_subscriber
+                must_wait |= session.reply_bytes > limits.OUTBOX_HIGH_BYTES
             else:
-                needs_pipeline = kind is None or bool(self.backend.view.full_shards)
-            # An earlier command in this input may have changed the session since the Rust extension checked it.
-            is_behind_another = not session.is_direct or session.is_alone or session in left
-            may_start = not needs_pipeline and not is_behind_another
-            if may_start and session.rights is not None:
-                may_start = is_allowed_now(session, asked)
+                must_wait = kind is None or bool(self.backend.view.full_shards)
 
-            if not may_start:
+            if must_wait or (session.rights is not None and not is_allowed_now(session, asked)):
                 left.setdefault(session, []).append(asked)
-            elif kind is None:
-                session.pipeline.run(facts, command)
-            else:
-                name = facts.name if isinstance(facts.name, str) else facts.name(command)
+                is_ready = False
+            elif kind is not None:
+                name = facts.name if type(facts.name) is str else facts.name(command)
                 batches[kind].append(kind(session, command, name, facts.keys_of(command)))
                 last_batched = session
-        for kind, batch in batches.items():
-            self._start_batch(kind, batch)
+                is_ready = not kind.is_alone
+            else:
+                if session is last_batched and facts.order is _READ:  # it must not overtake its connection's reads
+                    self._start_batches(batches)
+                    last_batched = None
+                session.pipeline.run(facts, command)
+                checked = None
+        self._start_batches(batches)
 
     def start_reads(self, session: Session, first: Command, behind: Sequence[Command], at: int) -> int:
         """Starts `first` in one batch with the reads of the same kind from `behind[at]` on, as far as they may start.
@@ -324,13 +337,17 @@ class Registry(Delivery):
             batch.append(kind(session, command, name, keys))
             queue.left -= facts.cost_us
         if batch:
-            self._start_batch(kind, batch)
+            self._start_batches({kind: batch})
         return len(batch)
 
-    def _start_batch(self, kind: type[Batched], batch: list[Batched]) -> None:
-        """Starts commands of one kind, and counts them in the command statistics."""
-        self.counters.count_calls([(each.name, 1) for each in batch])
-        kind.start_all(self, batch)
+    def _start_batches(self, batches: dict[type[Batched], list[Batched]]) -> None:
+        """Starts a batch of each kind, counts its commands in the statistics, and empties `batches`."""
+        counts = self.counters.commands
+        for kind, batch in batches.items():
+            for each in batch:
+                counts[each.name] += 1
+            kind.start_all(self, batch)
+        batches.clear()
 
     def open_sequence(self, session: Session, first: Command) -> None:
         """Starts a sequence (sequencing.py) whose first command is not a script. Sequences use the script path."""
@@ -593,12 +610,15 @@ class Registry(Delivery):
 
 def _opening_sequences(sessions: list[Session], inputs: list[list[Command]], rest: _Inputs) -> _Inputs:
     """Returns the inputs whose first commands could start directly, but should form a sequence with their `rest`."""
-    return {
-        session: commands
-        for session, commands in zip(sessions, inputs, strict=True)
-        if len(rest.get(session, commands)) < len(commands)
-        and session.pipeline.opens_sequence(commands[0], commands, 1)
-    }
+    found = {}
+    for session, commands in zip(sessions, inputs, strict=True):
+        direct_count = len(commands) - len(rest.get(session, commands))
+        at = 0
+        while at < direct_count and type(commands[at]) in FREE:
+            at += 1
+        if at < direct_count and session.pipeline.opens_sequence(commands[at], commands, at + 1):
+            found[session] = commands
+    return found
 
 
 def _without(some: _Inputs, senders: list[Session], commands: list[Command]) -> tuple[list[Session], list[Command]]:

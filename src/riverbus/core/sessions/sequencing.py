@@ -1,9 +1,9 @@
 """Decides whether the next commands of a connection are sent to the leader as a sequence.
 
-A **sequence** is a group of consecutive commands from one connection that the leader runs in order, producing a single
+A **sequence** is a group of consecutive commands from one connection that run in order, as part of a single
 log entry. core/handlers/scripting/ implements sequences.
 
-A sequence costs more CPU than the commands' normal execution paths, and it writes their replies to the log. Commands
+A sequence costs more CPU than a batch of only plain writes or only reads, and its reads take space in the log. Commands
 therefore form a sequence only if they would otherwise wait for each other, as a GET must wait for an earlier SET. The
 decision is a heuristic based on the commands' types. A wrong decision costs time, but never changes a reply.
 
@@ -67,12 +67,14 @@ AT_NODE = frozenset(
 )
 _KEYLESS = AT_NODE | {commands.ClientCaching, commands.Time}
 MAY_BLOCK = frozenset(kind for kind in ON_KEYS if hasattr(kind, "block_ms") or hasattr(kind, "timeout_ms"))
+_POPS = frozenset((commands.PopFirst, commands.ListMove))  # a sequence can take these even if they may block
+_BLOCKING_READS = MAY_BLOCK - _POPS
 
 # The commands of one of these sets don't wait for each other.
 _LIGHT_WRITES = frozenset(kind for kind in ON_KEYS if FACTS[kind].is_plain)
-_FREE = frozenset(kind for kind in _KEYLESS if FACTS[kind].order is Order.FREE)
-_ONLY_WRITES = _LIGHT_WRITES | _FREE
-_ONLY_READS = KEY_READS | _FREE | {*LISTINGS}
+FREE = frozenset(kind for kind in _KEYLESS if FACTS[kind].order is Order.FREE)
+_ONLY_WRITES = _LIGHT_WRITES | FREE
+_ONLY_READS = KEY_READS | FREE | {*LISTINGS}
 SHORT_TRANSACTIONS = _LIGHT_WRITES - {Publish} | {Multi, Exec}
 
 _READ_AND_WRITE = {Order.READ, Order.WRITE}
@@ -143,14 +145,14 @@ class _ImaginedFlight:
             return True
         if kind in MAY_OPEN:
             is_heavy = self._window.estimate(kind) > limits.UNMEASURED_WORK
-            if is_heavy or (kind in MAY_BLOCK and may_block(command)):
+            if is_heavy or (kind in _BLOCKING_READS and may_block(command)):
                 return False
         elif kind not in _KEYLESS:
             return False
 
         if self._is_queueing:
             self._add_queued(command)
-        elif kind not in _FREE:
+        elif kind not in FREE:
             self._add_started(command)
         if self._orders == _READ_AND_WRITE or (self._has_exclusive and self._count > 1):
             self.has_wait = True
@@ -172,7 +174,7 @@ class _ImaginedFlight:
             self._is_queueing = True
         elif FACTS[kind].order is Order.READ:
             self._orders.add(Order.READ)
-        elif kind in ON_KEYS:
+        elif kind in ON_KEYS and not (kind in _POPS and may_block(command)):
             self._add_write(command)
         else:
             self._has_exclusive = True

@@ -44,6 +44,7 @@ from riverbus.core.state.execute import READS, WRITES, execute_unchecked, query
 from riverbus.core.state.failed_operations import NOT_BUGS, FailedOperation
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.core.state.logged_sequences import execute_sequence
 from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.pausing import BEHIND_GATE
 from riverbus.core.state.replies import Deferred, Outcome, effect_of
@@ -59,7 +60,9 @@ _pack_counters = Struct("11Q").pack
 
 
 def _transact(space: Keyspace, command: Transaction) -> Outcome | Lookups[Outcome]:
-    """Applies a transaction, or the recorded effects of scripts."""
+    """Applies a transaction, a logged sequence, or the recorded effects of scripts."""
+    if command.is_sequence:
+        return execute_sequence(space, command)
     if command.drafted_for:
         return apply_effects(space, command)
     return (execute_whole if space.store.level >= ALL_OR_NOTHING else execute_unchecked)(space, command)

@@ -57,6 +57,7 @@ class _TransactionParts(NamedTuple):
     earlier_reply_bytes: Count = 0
     function_stamps: tuple[bytes, ...] = ()
     allows_oom: bool = False
+    is_sequence: bool = False
 
 
 class _CallsParts(NamedTuple):
@@ -131,8 +132,10 @@ def refusal_at(level: int, *operations: AnyCommand) -> BusError | None:
 def _encode_transaction(command: Transaction) -> bytes:
     """Encodes a transaction. Unused fields at its end are left out, because lower levels can't read them."""
     parts = command.watched, [(CODES[type(each)], each) for each in command.commands], *command[2:]
-    if command.function_stamps or command.allows_oom:
+    if command.is_sequence:
         return _encode(parts)
+    if command.function_stamps or command.allows_oom:
+        return _encode(parts[:10])
     if command.earlier_reply_bytes:
         return _encode(parts[:8])
     if command.drafted_for:

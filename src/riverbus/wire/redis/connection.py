@@ -193,11 +193,11 @@ CONNECTION: list[CommandRow] = [
     _connection(Arguments(commands.Ping, optional=bytes, too_many=wrong_count), "fast", "1.0.0", "O(1)",
                 "Answer, or say the argument back.", "[<message>]", tips=ALL_SHARDS, layout=""),
     _connection(Arguments(partial(Answered, command="echo"), bytes), "loading stale fast", "1.0.0", "O(1)",
-                "Say the argument back.", "<message>"),
+                "Say the argument back.", "<message>", layout="value"),
     _connection(commands.Quit(), _HANDSHAKE, "1.0.0", "O(1)", "Close the connection.", arity=-1),
     _connection(commands.Reset(), _HANDSHAKE, "6.2.0", "O(1)", "Put the connection into the state of a new one."),
     _connection(Arguments(commands.Select, database_index), "loading stale fast", "1.0.0", "O(1)",
-                "Choose the database, from 0 to 15. Channels are shared by all.", "<index>"),
+                "Choose the database, from 0 to 15. Channels are shared by all.", "<index>", layout=""),
     container(_connection, "client", "2.4.0", "About client connections.", [
         _connection(commands.ClientGetName(), ANY_TIME, "2.6.9", "O(1)", "The connection's name."),
         _connection(Arguments(commands.ClientCaching, lambda it: _YES_OR_NO.get(it.upper())), ANY_TIME, "6.0.0", "O(1)",

@@ -197,11 +197,16 @@ def _arity_of(usage: str, name_words: int) -> int:
 
 
 def container(
-    family: Callable[..., CommandRow], name: str, since: str, summary: str, subcommands: Iterable[CommandRow]
+    family: Callable[..., CommandRow],
+    name: str,
+    since: str,
+    summary: str,
+    subcommands: Iterable[CommandRow],
+    layout: str | None = None,
 ) -> CommandRow:
     """A command that only has subcommands. Its HELP has the categories of `family`, and it has none itself."""
     one = family(Answered(None, name), "", since, "", summary, arity=-2)  # the arity keeps its parser unused
-    return replace(with_subcommands(one, subcommands), categories=())
+    return replace(with_subcommands(one, subcommands), categories=(), layout=layout)
 
 
 def with_subcommands(one: CommandRow, subcommands: Iterable[CommandRow]) -> CommandRow:

@@ -106,7 +106,7 @@ SERVER: list[CommandRow] = [
                 tips=_NODES),
         _server(parse_memory_usage, "", "4.0.0", "O(N) over a stream's chunks", "The bytes that a key takes.",
                 f"<key> {_USAGE.usage}", key_flags="RO"),
-    ]),
+    ], layout="_ key"),
     container(_server, "module", "4.0.0", "There are no modules.", [
         _server(Answered([], "module|list"), "admin noscript", "4.0.0", "O(1)", "Always empty.", tips=_ANY_ORDER),
     ]),

@@ -262,5 +262,5 @@ STREAMS: list[CommandRow] = [
         _stream(commands.XInfoGroups, "", "5.0.0", "O(1)", "A stream's groups.", key_flags="RO access"),
         _stream(parse_xinfo_stream, "", "5.0.0", "O(1)", "The state of a channel's log.",
                 "<key> [FULL [COUNT <count>]]", key_flags="RO access"),
-    ]),
+    ], layout="_ key"),
 ]

@@ -3,6 +3,9 @@
 The sequence ends before the first command that needs its own execution path. A MULTI/EXEC transaction joins a sequence
 either completely or not at all. In a cluster with several shards, a sequence contains only scripts.
 
+A sequence of simple commands on keys is *logged*: its commands go into the log, and every replica executes them
+(state/logged_sequences.py). Any other sequence runs on the leader's draft (leader.py), which costs more.
+
 The leader may send any command back without running it, so gathering must have no effect that a client could observe.
 The one exception is CLIENT TRACKING, which starts tracking keys during gathering. At worst, the client receives an
 unnecessary invalidation.
@@ -21,7 +24,9 @@ from riverbus.commands import (
     Command,
     Eval,
     Exec,
+    ListMove,
     Multi,
+    PopFirst,
     Publish,
     ScriptCall,
     declared_names,
@@ -35,19 +40,24 @@ from riverbus.core.handlers.listings import as_listing
 from riverbus.core.handlers.parts import COUNTED, SEEDED, bounded
 from riverbus.core.handlers.scripting.jobs import SlowReason
 from riverbus.core.handlers.scripting.sources import script_of
+from riverbus.core.local.state import keyspace_of
 from riverbus.core.model.known_scripts import SCRIPTS_SHARD
+from riverbus.core.model.levels import LOGGED_SEQUENCES
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.interfaces import Script
+from riverbus.core.ports.queries import KeySummary, StoredKey
 from riverbus.core.ports.writes import APPENDING, ack_of
 from riverbus.core.sessions import stored_rights
 from riverbus.core.sessions.client_memory import ITEM_BYTES
 from riverbus.core.sessions.sequencing import AT_NODE, KEY_READS, MAY_BLOCK, ON_KEYS, Sequencing
 from riverbus.core.sessions.session import Session
+from riverbus.core.state.execute import ON_STREAMS
 from riverbus.messages import ErrorReply, Reply
 
 FoundScripts = dict[tuple[str, bytes], Script]  # by command and script; it lasts for one turn
 
 _NEED_PREPARING = APPENDING | COUNTED | MAY_BLOCK | SEEDED
+_RETURN_ENTRIES = (ON_STREAMS & KEY_READS) | {commands.XClaim, commands.XReadGroup}  # any number of them
 _ONLY_SHARD = frozenset({0})
 _new = tuple.__new__  # makes a named tuple in half the time
 
@@ -71,6 +81,10 @@ class GatheredPipeline:
         self.known: dict[int, Reply] = {}  # replies that need no leader. Other commands without a step run at the node
         self.denials: dict[int, Denial] = {}
         self.caching_asked: list[bool] = []  # `Tracking.is_asked` after each command, if the client tracks keys
+        self.is_logged = may_mix and session.backend.view.level >= LOGGED_SEQUENCES  # if False, it needs a draft
+        self.pops: dict[int, tuple[bytes, int | None]] = {}  # each blocking pop's likely key, and that key's expiry
+        self._has_cold_keys = self.is_logged and keyspace_of(session.registry, 0).store.absent > 0
+        self._written: set[bytes] = set()  # by the steps before the last blocking pop
         self._session = session
         self._found = found
         self._database = session.database
@@ -105,6 +119,9 @@ class GatheredPipeline:
         kind = type(command)
         if kind is not Eval and (not self._may_mix or self.slow_reason is not None):
             raise _OwnWay
+        size = size_of(command, ITEM_BYTES)
+        if size > limits.SEQUENCE_COMMAND_BYTES and kind is not Eval:
+            raise _OwnWay
         step: Step
         if self._session.rights is not None and self._is_denied(command):
             step = None
@@ -114,24 +131,49 @@ class GatheredPipeline:
                 self._check_pops(step)
             if kind in _NEED_PREPARING:
                 step = self._prepared(step)
+            is_doubtful = kind in ON_STREAMS or self._has_cold_keys or self._session.rights is not None
+            if is_doubtful and self.is_logged and step is not None and not self._may_log(command, step):
+                self._need_draft()
         elif kind is Eval:
-            self._add_script(command)
+            self._need_draft()
+            self._add_script(command, size)
             return
-        else:
-            step = self._step_without_keys(command)
-        size = size_of(command, ITEM_BYTES)
-        if size > limits.SEQUENCE_COMMAND_BYTES:
-            raise _OwnWay
+        elif (step := self._step_without_keys(command)) is not None:
+            self._need_draft()
         self.size += size
         self.work += len(command.payloads) if kind is Publish else 1
         self.commands.append(command)
         self.steps.append(step)
 
-    def _add_script(self, command: Eval) -> None:
+    def _need_draft(self) -> None:
+        """Notes that the next step can run only on a draft. Raises _OwnWay if an earlier step cannot."""
+        if self.pops:
+            raise _OwnWay
+        self.is_logged = False
+
+    def _may_log(self, command: Command, step: Any) -> bool:
+        """True if a logged sequence may have this command on keys.
+
+        In the log, a command that needs a slow disk holds up the whole shard. A plain write would do so anyway.
+        """
+        session = self._session
+        kind = type(step)
+        if kind in _RETURN_ENTRIES:
+            return False
+        if session.rights is not None and stored_rights.returns_messages(step) and session.rights.names_in_doubt(step):
+            return False  # the right depends on the stored data at the moment when the command runs
+        if kind in KEY_READS:  # only the disk knows that a key is missing
+            space = keyspace_of(session.registry, 0)
+            return not self._has_cold_keys or all(map(space.find_in_memory, declared_names(step)))
+        prefetcher = session.registry.prefetcher
+        if prefetcher is None or kind not in ON_STREAMS:
+            return True
+        return self._database == session.database and prefetcher.for_command(session, command, (), 0) is None
+
+    def _add_script(self, command: Eval, size: int) -> None:
         """Adds a script. Raises _OwnWay unless it runs where the commands before it do."""
         if self._checks_pops:
             self._check_pops(command._replace(database=self._database))
-        size = size_of(command, ITEM_BYTES)
         script = self._script_for_leader(command, size)
         reason = script if isinstance(script, str) else None
         if self.commands and reason != self.slow_reason:
@@ -210,7 +252,7 @@ class GatheredPipeline:
         kind = type(command)
         view = self._session.backend.view
         if kind in MAY_BLOCK and may_block(command):
-            raise _OwnWay
+            self._add_pop(command)
         if kind in APPENDING and view.has_special_rules:
             ack = ack_of(command, view.rule_of)
             if isinstance(ack, ErrorReply):
@@ -218,6 +260,29 @@ class GatheredPipeline:
             if ack == NONE:
                 return None
         return bounded(self._session.registry, command)  # type: ignore[no-any-return]
+
+    def _add_pop(self, pop: Command) -> None:
+        """Notes a blocking pop that is likely to find an element. Raises _OwnWay for any other blocking command.
+
+        The pop must not overtake a blocked client. It also stays alone if its client may be gone (handlers/pops.py).
+        """
+        session = self._session
+        blocked = session.registry.blocked
+        may_be_gone = session.is_proxy or session in session.registry.hung_up.sessions
+        if not self.is_logged or may_be_gone or not isinstance(pop, PopFirst | ListMove):
+            raise _OwnWay
+        keys = pop.keys if isinstance(pop, PopFirst) else (pop.key,)
+        if any(key in blocked.waiting or key in blocked.claims.newest for key in keys):
+            raise _OwnWay
+        for step in self.steps[next(reversed(self.pops), -1) + 1 :]:
+            if step is not None and type(step) not in KEY_READS:
+                self._written.update(declared_names(step))
+        for key in keys:
+            stored: StoredKey | None = session.backend.query(0, KeySummary(key, True))
+            if stored is not None or key in self._written:
+                self.pops[len(self.steps)] = key, None if stored is None else stored.expire_ms
+                return
+        raise _OwnWay
 
     def _step_without_keys(self, command: Any) -> Step:
         """Returns the step of a command that names no key. Raises _OwnWay."""

@@ -223,7 +223,7 @@ class _DraftRun:
         number = len(draft.entry.read_replies)
         draft.entry.read_replies[number] = Encoded(data)
         self._deferred_bytes += len(data)
-        self._is_full |= self._deferred_bytes >= limits.DRAFT_DEFERRED_BYTES
+        self._is_full |= self._deferred_bytes >= limits.SEQUENCE_REPLIES_BYTES
         return LoggedRead(number, len(draft.effects), read)
 
     def _fail(self, command_name: str, error: Exception, kept: int) -> bytes:
@@ -242,7 +242,7 @@ class _DraftRun:
         kept = len(caller.draft.effects)
         work_max = caller.draft.work + limits.DRAFT_WORK
         size_max = caller.draft.size + limits.DRAFT_BYTES
-        deferred_max = self._deferred_bytes + limits.DRAFT_DEFERRED_BYTES
+        deferred_max = self._deferred_bytes + limits.SEQUENCE_REPLIES_BYTES
         failures_before = self._failures
         calls_before = caller.calls.copy()
         replies: list[bytes | LoggedRead] = []

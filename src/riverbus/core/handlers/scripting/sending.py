@@ -1,5 +1,7 @@
 """Submits the command sequences of one event loop iteration as writes, and passes each its leader's answer.
 
+A logged sequence is submitted as a `Transaction`, and a sequence that needs a draft as `ScriptCalls`.
+
 A sequence that contains only reads needs no log entry. It runs on this node after a read index.
 """
 
@@ -15,7 +17,7 @@ import msgspec
 
 from riverbus import limits
 from riverbus._native import Tickets
-from riverbus.commands import ScriptAnswers, ScriptCall, ScriptCalls, UserStamp
+from riverbus.commands import Command, ScriptAnswers, ScriptCall, ScriptCalls, Transaction, UserStamp
 from riverbus.core.handlers.scripting.answering import encode_reads, may_write
 from riverbus.core.handlers.scripting.gathering import FoundScripts, GatheredPipeline
 from riverbus.core.handlers.scripting.jobs import SlowReason
@@ -41,16 +43,19 @@ class Sendable(Protocol):
 
     def on_result(self, result: Result) -> None: ...
 
+    def on_logged(self, result: Result) -> None: ...
+
     def take_own_ways(self, reason: SlowReason) -> None: ...
 
 
 class _Outgoing(msgspec.Struct):
     """The next write to a shard, with a command for each connection."""
 
-    commands: list[ScriptCalls] = []
+    commands: list[Command] = []
     sequences: list[Any] = []
     work: int = 0
     size: int = 0
+    has_pops: bool = False
 
 
 def send_later(registry: Registry, sequences: Sequence[Sendable]) -> None:
@@ -69,15 +74,15 @@ def send_due(registry: Registry) -> None:
     for sequence in due:
         if not sequence.session.is_closed and sequence.gather(found):
             sender.add(sequence)
-    for shard in list(sender.outgoing):
-        sender.submit(shard)
+    for shard, is_logged in list(sender.outgoing):
+        sender.submit(shard, is_logged)
 
 
 class _Sender:
     """Collects the writes of one turn. It looks up each user once."""
 
     def __init__(self, registry: Registry) -> None:
-        self.outgoing: dict[int, _Outgoing] = defaultdict(_Outgoing)  # by shard
+        self.outgoing: dict[tuple[int, bool], _Outgoing] = defaultdict(_Outgoing)  # by shard and `is_logged`
         self._registry = registry
         self._user_stamps: dict[str, UserStamp | None] = {}
 
@@ -102,22 +107,38 @@ class _Sender:
         if only_reads:
             session.backend.await_read_index([gathered.shard], partial(_on_read_index, sequence, calls))
             return
-        outgoing = self.outgoing[gathered.shard]
-        outgoing.commands.append(calls)
+        outgoing = self.outgoing[gathered.shard, gathered.is_logged]
+        if gathered.is_logged:
+            outgoing.commands.append(Transaction((), tuple(filter(None, steps)), is_sequence=True))
+            outgoing.has_pops |= bool(gathered.pops)
+        else:
+            outgoing.commands.append(calls)
         outgoing.sequences.append(sequence)
         outgoing.work += gathered.work
         outgoing.size += gathered.size
         if outgoing.size + limits.WRITE_BYTES * outgoing.work >= limits.ENTRY_BYTES_TARGET:
-            self.submit(gathered.shard)
+            self.submit(gathered.shard, gathered.is_logged)
 
-    def submit(self, shard: int) -> None:
-        outgoing = self.outgoing.pop(shard)
+    def submit(self, shard: int, is_logged: bool) -> None:
+        outgoing = self.outgoing.pop((shard, is_logged))
         tickets = Tickets.of(outgoing.sequences)
-        write = Write(outgoing.commands, _on_written, tickets.only_connection, self._registry, tickets=tickets)
+        write: Write = Write(outgoing.commands, _on_written, tickets.only_connection, self._registry, tickets=tickets)
         write.shards = [shard] * len(outgoing.commands)
-        write.plain_count = outgoing.work
-        write.size = outgoing.size
+        if is_logged:
+            write.done = _on_logged
+            write.slot = {sequence.session: sequence for sequence in outgoing.sequences}
+            write.grace_s = limits.POP_GRACE_S if outgoing.has_pops else 0.0
+        else:
+            write.plain_count = outgoing.work
+            write.size = outgoing.size
         self._registry.backend.submit(write)
+
+
+def _on_logged(write: Write[dict[Session, Sendable]]) -> None:
+    """Hands out the results of logged sequences, also to those whose connection has closed."""
+    assert write.tickets is not None
+    for session, result in zip(write.tickets.connections(), write.results, strict=True):
+        write.slot.pop(session).on_logged(result)
 
 
 def _on_written(write: Write[Registry]) -> None:

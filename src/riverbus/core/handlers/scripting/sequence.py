@@ -1,4 +1,4 @@
-"""Tracks a sequence, which is a group of consecutive commands from one connection that the leader runs in order.
+"""Tracks a sequence, which is a group of consecutive commands from one connection that run in order in one log entry.
 
 A single script is a sequence of length one. A sequence begins only when its connection has no other command in flight,
 and no other command of the connection starts until the sequence ends. All replies of the sequence share one slot in the
@@ -16,21 +16,33 @@ from itertools import chain, islice, takewhile
 from typing import Self, cast
 
 from riverbus import limits
-from riverbus._native import observe_latency
-from riverbus.commands import Command, Eval, Order, ScriptAnswers, ScriptCall, declared_names, in_database
+from riverbus._native import observe_latency, size_of
+from riverbus.commands import (
+    Command,
+    Eval,
+    Order,
+    PopFirst,
+    ScriptAnswers,
+    ScriptCall,
+    declared_names,
+    in_database,
+    name_of,
+)
 from riverbus.commands.scripts import Verdict
 from riverbus.core.delivery.replies import PendingReply
+from riverbus.core.handlers.pops import undo_pop
 from riverbus.core.handlers.scripting.answering import PipelineReplies, count_error, replies_of_failure
 from riverbus.core.handlers.scripting.gathering import FoundScripts, GatheredPipeline
 from riverbus.core.handlers.scripting.jobs import Job, SlowReason
 from riverbus.core.handlers.scripting.queue import ScriptQueue
 from riverbus.core.handlers.scripting.sending import send_later
 from riverbus.core.ports.writes import Result
+from riverbus.core.sessions.long_replies import BoundedEncoder
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.sequencing import Sequencing
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.transaction import Execution
-from riverbus.messages import DiskFull, NotAccepted, OutcomeUnknown, Overloaded, Reply, Several
+from riverbus.messages import DiskFull, ErrorReply, NotAccepted, OutcomeUnknown, Overloaded, Reply, Several
 
 _REASONS: dict[Verdict, SlowReason] = {
     "again": "reserved_keys",
@@ -48,6 +60,7 @@ class CommandSequence(Job):
     was_passed_over = False  # the leader's draft was full, so it goes first next time
     timed_messages = 0  # those of PUBLISH and XADD, whose latency is counted with these commands
     is_last = False  # the node stops, and the connection is to end behind these replies
+    _long_reply: tuple[str, Reply] | None = None  # the last command's name and reply, if that is encoded in steps
     _has_all_input = True  # it has left nothing in the backlog
 
     @staticmethod
@@ -112,6 +125,48 @@ class CommandSequence(Job):
             self._answer(replies_of_failure(self.session, failed, result))
         else:
             self.take_own_ways("leader_busy")
+
+    def on_logged(self, result: Result) -> None:
+        """Handles the result of a logged sequence: a reply for each step that has run, or an error for all steps."""
+        session = self.session
+        if type(result) is not list:
+            if type(result) is ErrorReply and not result.text.startswith("NOPERM"):
+                result = OutcomeUnknown(result.text)  # this node has skipped it for damage, so it must not run again
+            if not session.is_closed:
+                self.on_result(result)
+            return
+        steps = self.gathered.steps
+        positions = [at for at, step in enumerate(steps) if step is not None]
+        has_left = session.is_closed or session in session.registry.hung_up.sessions
+        if has_left and self._undo_pops(dict(zip(positions, result, strict=False))):
+            session.disconnect(None)
+        if session.is_closed:
+            return
+        encoder = cast("BoundedEncoder", session.encoder)
+        encoded = list(map(encoder.encode, result[:-1]))
+        if result:
+            last = encoder.encode_within(result[-1], limits.DEFERRED_REPLY_BYTES)
+            self._long_reply = None if last is not None else (name_of(steps[positions[len(encoded)]]), result[-1])
+            encoded.append(last or b"")
+        if len(positions) < len(steps):
+            end = positions[len(result)] if len(result) < len(positions) else len(steps)
+            by_position = dict(zip(positions, encoded, strict=False))
+            if self._long_reply is not None:  # no reply may follow it
+                end = positions[len(result) - 1] + 1
+            encoded = [by_position.get(at, b"") for at in range(end)]
+        self.on_result(ScriptAnswers(tuple(encoded), 0, "slow path", ()))
+        if self.timed_messages:  # `hand_out` has taken the first command for a publish
+            session.published_bytes -= size_of(self.command)
+
+    def _undo_pops(self, replies: dict[int, Reply]) -> bool:
+        """Pushes back what blocking pops have taken for a client that has left. Returns True if there was anything."""
+        has_popped = False
+        for at, (key, expire_ms) in reversed(self.gathered.pops.items()):
+            pop, reply = self.gathered.steps[at], replies.get(at)
+            if isinstance(pop, PopFirst) and isinstance(reply, list):
+                undo_pop(self.session, pop, reply, key, expire_ms)
+                has_popped = True
+        return has_popped
 
     def _on_cut_short(self, answers: ScriptAnswers) -> None:
         """Notes what is to become of the first command that the leader has not answered."""
@@ -189,6 +244,11 @@ class CommandSequence(Job):
         session.is_alone = False
         session.end(_FREE, 1, 0)
         session.fill(self.slot, b"" if self.is_muted else data)
+        if self._long_reply is not None and not self.is_muted:
+            session.pipeline.command_name, reply = self._long_reply
+            pending = PendingReply(session.pipeline, _FREE)
+            session.pipeline.expect(pending, is_alone=True)
+            pending.resolve(reply)
         if self.is_last and self._has_all_input:
             session.close_when_answered()
         elif not session.is_direct or session.is_lagging:
