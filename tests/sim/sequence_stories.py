@@ -155,7 +155,7 @@ def a_logged_sequence_stops_at_a_large_read(stage):
 def a_logged_pop_follows_a_blocked_client(stage):
     pia = begin(stage)
     stage.play("ann< BLPOP q 0", "wait 0.1")
-    expect(pia.ask("INCR k; RPUSH q a b; BLPOP q 0"), [1, 2, [b"q", b"b"]])
+    expect(pia.ask("INCR k; GET k; RPUSH q a b; BLPOP q 0"), [1, b"1", 2, [b"q", b"b"]])
 
 
 def a_node_that_is_behind_gets_a_sequence_of_reads(stage):

@@ -167,7 +167,12 @@ fn tau(mut x: f64) -> f64 {
 fn estimate(registers: &Registers) -> i64 {
     const ALPHA: f64 = 0.5 / std::f64::consts::LN_2;
     let (mut histogram, m) = ([0_u32; 64], REGISTERS as f64);
-    registers.iter().for_each(|rank| histogram[usize::from(*rank)] += 1);
+    for some in registers.chunks_exact(32) {
+        match some == [0; 32] {
+            true => histogram[0] += 32, // most registers of a small set are empty
+            false => some.iter().for_each(|rank| histogram[usize::from(*rank)] += 1),
+        }
+    }
     let histogram = histogram.map(f64::from);
     let full = m * tau((m - histogram[RANK_BITS + 1]) / m);
     let sum = histogram[1..=RANK_BITS].iter().rfold(full, |sum, count| (sum + count) / 2.0);

@@ -10,8 +10,9 @@ operations, and KEYS reads the shards one after another. A SCAN cursor encodes t
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
+from operator import attrgetter
 from types import GeneratorType
 from typing import Any, Self
 
@@ -33,18 +34,25 @@ from riverbus.core.handlers.parts import (
 from riverbus.core.handlers.read_batches import Read
 from riverbus.core.handlers.reads import read_shards
 from riverbus.core.local.state import keyspace_of, machine_of, read_time_ms
-from riverbus.core.loop.steps import Steps, whole
+from riverbus.core.loop.cold_reads import without_blocking
+from riverbus.core.loop.run_queue import RunQueue
+from riverbus.core.loop.steps import LazyArray, Steps, whole
 from riverbus.core.model.refusals import CLAIM_TOO_LARGE, CROSS_SHARD, REPLY_TOO_LARGE
 from riverbus.core.ports.queries import KeyCount, LongRead
 from riverbus.core.sessions.long_replies import CHUNK_BYTES
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.writing import write_by_plan, write_to
-from riverbus.core.state.execute import READS
+from riverbus.core.state.execute import LOCAL_READS
 from riverbus.core.state.scanning import all_keys, any_key, some_keys
 from riverbus.core.state.streams.deliveries import measure
 from riverbus.limits import BYTES_PER_US, READ_GROUP_BYTES_MAX, SCAN_KEYS_MAX, WRITE_ITEMS_MAX
 from riverbus.messages import BusError, ErrorReply, Reply
+
+_KEYS = attrgetter("channels")
+_SHORT_TASK_US = 100
+_NEED_PIPELINE = frozenset((GeneratorType, ErrorReply))
+_MAY_BE_LAZY = frozenset((LazyArray, commands.Pairs, dict))  # only the streaming encoder takes these from a task
 
 # --- of one shard -----------------------------------------------------------------------------------------------------
 
@@ -88,8 +96,8 @@ def _read_parts(session: Session, command: Any, parts: dict[int, Any]) -> Reply:
     """Returns the reply to a read, or a task that makes it. `parts` has each shard's part of the command."""
     replies = [session.backend.query(shard, LongRead(part)) for shard, part in parts.items()]
     session.registry.queue.left -= len(keys_of(command)) - 1
-    reply = replies[0] if len(replies) == 1 else put_together(command, replies)
-    if type(command) is commands.MGet and sum(map(len, filter(None, reply))) > session.pipeline.room_bytes:
+    reply: Any = replies[0] if len(replies) == 1 else put_together(command, replies)
+    if type(command) is commands.MGet and sum([len(value) for value in reply if value]) > session.pipeline.room_bytes:
         return REPLY_TOO_LARGE
     return reply
 
@@ -113,25 +121,47 @@ class KeyRead(Read):
         is_usual = error is None and not is_for_slowlog
         counters = registry.counters
         latencies = counters.latencies
-        for read in reads:
-            command = read.command
-            size = 0  # of the reply, once it is written
-            hits_before = counters.keyspace_hits
-            if is_usual and queue.left > 0:
-                volume.may_block = False
+        queue.left -= sum(map(len, map(_KEYS, reads))) - len(reads)  # the first key of each is paid for
+
+        def answer_short(unanswered: Iterator[Self]) -> Self | None:
+            """Answers reads, and returns the first that needs its pipeline."""
+            for read in unanswered:
+                if not is_usual or queue.left <= 0:
+                    return read
+                command = read.command
+                hits_before = counters.keyspace_hits
+                misses_before = counters.keyspace_misses
                 try:
-                    reply = READS[type(command)](space, command, now_ms)
-                    if type(reply) is not GeneratorType and type(reply) is not ErrorReply:
-                        size = read.answer(reply, CHUNK_BYTES, now, latencies)
+                    reply = LOCAL_READS[type(command)](space, command, now_ms)
+                    if type(reply) is GeneratorType:
+                        reply = _if_short(reply, queue)
                 except (NotYet, OSError):
-                    pass  # the pipeline asks again
-                finally:
-                    volume.may_block = True
-                queue.left -= size // BYTES_PER_US + len(read.channels) - 1
-            if not size and not read.session.is_closed:
-                counters.keyspace_hits = hits_before  # it is read again
-                produce = partial(_read_parts, read.session, command, {shard: command})
+                    pass
+                else:
+                    if type(reply) not in _NEED_PIPELINE and (size := read.answer(reply, CHUNK_BYTES, now, latencies)):
+                        queue.left -= size // BYTES_PER_US
+                        continue
+                counters.keyspace_hits, counters.keyspace_misses = hits_before, misses_before  # it is read again
+                return read
+            return None
+
+        answer_next = partial(answer_short, iter(reads))
+        while (read := without_blocking(volume, answer_next)) is not None:
+            if not read.session.is_closed:
+                produce = partial(_read_parts, read.session, read.command, {shard: read.command})
                 read.session.pipeline.answer_with(read.session.pipeline.adopt(read), produce, error)
+
+
+def _if_short(task: Steps, queue: RunQueue) -> Reply:
+    """Returns the reply of a read's task if that ends quickly. Otherwise returns the task, to be discarded."""
+    left_at_most = queue.left - _SHORT_TASK_US
+    try:
+        while queue.left > left_at_most and type(cost_us := next(task)) is int:
+            queue.left -= cost_us
+    except StopIteration as end:
+        if type(end.value) not in _MAY_BE_LAZY:
+            return end.value
+    return task
 
 
 # --- of several -------------------------------------------------------------------------------------------------------

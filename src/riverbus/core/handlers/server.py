@@ -12,11 +12,11 @@ from riverbus.commands import Order
 from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.replies import PendingReply
 from riverbus.core.handlers import info as introspection
-from riverbus.core.handlers.reads import after_reports, answer_later, read_keys
+from riverbus.core.handlers.reads import after_reports, answer_later
 from riverbus.core.loop.steps import NOTHING
 from riverbus.core.model.refusals import MONITOR_IN_EXEC
 from riverbus.core.ports.interfaces import Cancellable
-from riverbus.core.ports.queries import AppliedIndex, KeyBytes
+from riverbus.core.ports.queries import AppliedIndex
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.settings import ALIASES, POLICY, SETTINGS_SHARD, BadSetting
 from riverbus.core.sessions.writing import write_to
@@ -128,11 +128,6 @@ def slowlog_reset(session: Session, _: commands.SlowlogReset) -> Reply:
 
 def histogram(session: Session, command: commands.LatencyHistogram) -> Reply:
     return after_reports(session, lambda: introspection.latency_histogram(session.registry, command.names))
-
-
-def memory_usage(session: Session, command: commands.MemoryUsage) -> Reply:
-    backend, key = session.backend, command.key
-    return read_keys(session, (key,), lambda: backend.query(backend.shard_of(key), KeyBytes(key)))
 
 
 def memory_stats(session: Session, _: commands.MemoryStats) -> Reply:

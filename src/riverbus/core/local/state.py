@@ -330,7 +330,6 @@ ANSWERS: dict[type, Callable[[StateMachine, Any, int], object]] = {
     queries.KeyVersion: lambda machine, query, now_ms: machine.version(query.key, now_ms),
     queries.KeyHasChanged: lambda machine, query, now_ms: machine.has_changed(query.key, query.version, now_ms),
     queries.KeySummary: _key_summary,
-    queries.KeyBytes: lambda machine, query, now_ms: machine.key_bytes(query.key, now_ms),
     queries.StreamLastId: lambda machine, query, _: machine.last_id(machine.store.log_name(query.key)),
     queries.ReadStream: lambda machine, it, now_ms: read_page(machine.keyspace, it, max(now_ms, machine.time_ms)),
     queries.LeaseHolders: _lease_holders,

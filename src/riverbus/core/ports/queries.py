@@ -77,10 +77,6 @@ class KeySummary(Query[StoredKey | None]):
     skips_disk: bool = False  # only streams can be on disk
 
 
-class KeyBytes(Query[int | None]):
-    key: bytes
-
-
 class StreamLastId(Query[MessageId]):
     key: bytes
 

@@ -213,7 +213,7 @@ class Registry(Delivery):
         names a batch class.
         """
         if len(self.backend.view.shards) > 1:  # a read of several keys may have to be split
-            kinds = {each: kind for each, kind in kinds.items() if kind.takes or "keys" not in each._fields}
+            kinds = {each: kind for each, kind in kinds.items() if kind.takes or not hasattr(each, "keys")}
         self._kinds = kinds
         facts = {each: FACTS[each] for each in types}
         writes = [(each, it.is_plain, it.name) for each, it in facts.items() if it.is_plain]
@@ -297,7 +297,7 @@ class Registry(Delivery):
                 left.setdefault(session, []).append(asked)
                 is_ready = False
             elif kind is not None:
-                name = facts.name if type(facts.name) is str else facts.name(command)
+                name = facts.name if isinstance(facts.name, str) else facts.name(command)
                 batches[kind].append(kind(session, command, name, facts.keys_of(command)))
                 last_batched = session
                 is_ready = not kind.is_alone

@@ -111,7 +111,8 @@ class Sequencing(msgspec.Struct, gc=False):
 def count_without_sequence(upcoming: Sequence[Command], window: WorkWindow) -> int:
     """Returns how many of a connection's next commands take their own ways. 0 if the first one opens a sequence."""
     kinds = set(map(type, upcoming))
-    if kinds <= _ONLY_WRITES or kinds <= _ONLY_READS or kinds <= SHORT_TRANSACTIONS:
+    has_only_plain_writes = kinds <= _ONLY_WRITES and is_plain(upcoming[0])  # the first stands for the others
+    if has_only_plain_writes or kinds <= _ONLY_READS or (Multi in kinds and kinds <= SHORT_TRANSACTIONS):
         return len(upcoming)
     flight = _ImaginedFlight(window)
     for count, command in enumerate(upcoming):

@@ -20,7 +20,7 @@ from typing import Any, get_type_hints
 
 from riverbus import limits
 from riverbus._native import reply_work
-from riverbus.commands import Publish, Transaction, types_taken_by
+from riverbus.commands import MemoryUsage, Publish, Transaction, types_taken_by
 from riverbus.core.loop.steps import Steps, whole
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
 from riverbus.core.state import (
@@ -169,6 +169,7 @@ def execute_each(
 
 WRITES: dict[type[AnyCommand], Write] = _by_type(2) | {Transaction: _transaction}
 READS: dict[type[AnyCommand], Read] = _by_type(3)
+LOCAL_READS = READS | {MemoryUsage: key_commands.memory_usage}  # also those that no log may contain
 # The commands that may use a stream's entries or consumer groups. All other commands treat a stream like any key.
 ON_STREAMS = frozenset(kind for kind, function in (WRITES | READS).items() if getmodule(function) in _STREAMS)
 # The commands that touch no channel, unless one of their keys is a stream.

@@ -26,7 +26,7 @@ from xxhash import xxh3_128_digest
 
 from riverbus import limits
 from riverbus._native import Channel, Job, Volume, apply_batch
-from riverbus.commands import OTHERS, LongTransaction, Transaction, name_in_database
+from riverbus.commands import OTHERS, LongTransaction, MemoryUsage, Transaction, name_in_database
 from riverbus.core.loop.steps import whole
 from riverbus.core.model.levels import ALL_OR_NOTHING, KEPT_KEYS, LEVEL
 from riverbus.core.model.rules import Rules
@@ -40,8 +40,9 @@ from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.tombstones import unpack
 from riverbus.core.state.drafts.effects import apply_effects
 from riverbus.core.state.entries import Entry, decode_entry
-from riverbus.core.state.execute import READS, WRITES, execute_unchecked, query
+from riverbus.core.state.execute import LOCAL_READS, WRITES, execute_unchecked, query
 from riverbus.core.state.failed_operations import NOT_BUGS, FailedOperation
+from riverbus.core.state.keys.commands import memory_usage
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.logged_sequences import execute_sequence
@@ -285,7 +286,7 @@ class StateMachine:
 
         Entries may be applied between the task's steps, but the reply reflects the state at the first step.
         """
-        return READS[type(command)](self.keyspace, command, now_ms if now_ms > self.time_ms else self.time_ms)
+        return LOCAL_READS[type(command)](self.keyspace, command, now_ms if now_ms > self.time_ms else self.time_ms)
 
     def version(self, name: bytes, now_ms: int) -> int:
         """Returns the version of a key that WATCH records in the `watched` field of a `Transaction`.
@@ -321,11 +322,7 @@ class StateMachine:
 
     def key_bytes(self, name: bytes, now_ms: int) -> int | None:
         """Returns the memory plus disk space that a key uses, or None if the key does not exist."""
-        key = self.keyspace.see(name, max(now_ms, self.time_ms))
-        if key is None:
-            return None
-        channel = self.store.get(key.log_name) if isinstance(key, StreamKey) else None
-        return key.memory + (channel.memory() + channel.stored() if channel is not None else 0)
+        return memory_usage(self.keyspace, MemoryUsage(name), max(now_ms, self.time_ms))
 
     # --- statistics ---------------------------------------------------------------------------------------------------
 

@@ -233,5 +233,5 @@ CONNECTION: list[CommandRow] = [
         _connection(commands.ClientUnpause(), ADMIN, "6.2.0", "O(1)", "End a CLIENT PAUSE."),
         _connection(Arguments(commands.ClientSetName, _checked_name), ANY_TIME, "2.6.9", "O(1)", "Name the connection.",
                     "<name>", tips=ALL_NODES),
-    ]),
+    ], layout=""),
 ]

@@ -146,7 +146,8 @@ class CommandSequence(Job):
         encoded = list(map(encoder.encode, result[:-1]))
         if result:
             last = encoder.encode_within(result[-1], limits.DEFERRED_REPLY_BYTES)
-            self._long_reply = None if last is not None else (name_of(steps[positions[len(encoded)]]), result[-1])
+            if last is None:
+                self._long_reply = name_of(self.gathered.commands[positions[len(encoded)]]), result[-1]
             encoded.append(last or b"")
         if len(positions) < len(steps):
             end = positions[len(result)] if len(result) < len(positions) else len(steps)

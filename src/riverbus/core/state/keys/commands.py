@@ -84,6 +84,14 @@ def idle_seconds(space: BaseKeyspace, key: Key, now_ms: int) -> int:
     return min(idle_s, (now_ms - channel.last_ms) // 1000)
 
 
+def memory_usage(space: BaseKeyspace, command: commands.MemoryUsage, now_ms: int) -> int | None:
+    key = space.see(command.key, now_ms)
+    if key is None:
+        return None
+    channel = space.store.get(key.log_name) if isinstance(key, StreamKey) else None
+    return key.memory + (channel.memory() + channel.stored() if channel is not None else 0)
+
+
 def ttl(space: BaseKeyspace, command: commands.Ttl, now_ms: int) -> Reply:
     key = space.inspect(command.key, now_ms)
     if key is None:
