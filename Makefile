@@ -14,8 +14,8 @@ test: bytecode  ## Run quick tests of every layer and feature, including a real 
 
 chat: $(VENV)/.built $(CHAT_NEEDS)  ## Start the example AI chat; BACKEND=python uses Pydantic AI
 	@cp -R src/riverbus/js/. examples/chat/node_modules/riverbus
-	@$(WITH_NODE_22) npm run --silent --prefix examples/chat build
-	@$(WITH_NODE_22) PYTHONPATH=$(CLIENTS)/ai node examples/chat/start.mjs $(BACKEND)
+	@npm run --silent --prefix examples/chat build
+	@PATH="$(CURDIR)/$(BIN):$$PATH" PYTHONPATH=$(CLIENTS)/ai node examples/chat/start.mjs $(BACKEND)
 
 shop: setup  ## Start the example Django shop, with SQLite and one node
 	@$(BIN)/python examples/shop/start.py

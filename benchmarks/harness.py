@@ -370,7 +370,8 @@ def compiled(name: str) -> Path:
     if name not in _compiled:
         compiler = find_program("cc", "apt-get install gcc")
         program = Path(_compile_directory().name) / name
-        command = [compiler, "-O2", "-o", str(program), str(NATIVE / f"{name}.c"), "-lm", *_FLAGS.get(name, [])]
+        source = NATIVE / f"{name}.c"
+        command = [compiler, "-std=gnu23", "-O2", "-o", str(program), str(source), "-lm", *_FLAGS.get(name, [])]
         done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
         if done.returncode != 0:
             raise BenchmarkError(f"{' '.join(command)}: {done.stderr.strip()[:300]}")

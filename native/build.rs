@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
+use lua_src as _; // only its files are used
+
 /// The libraries `io`, `os`, `debug` and `package` and all about bytecode are not even compiled.
 const UNITS: &str = "lapi lauxlib lbaselib lcode ldebug ldo lfunc lgc llex lmathlib lmem lobject lopcodes \
                      lparser lstate lstring lstrlib ltable ltablib ltm lvm lzio";

@@ -1,5 +1,5 @@
 module visitors
 
-go 1.25
+go 1.27
 
 require github.com/gorilla/websocket v1.5.3 // Go's standard library has no WebSocket client

@@ -1,7 +1,7 @@
 # Generated from deploy/Dockerfile by `python -m tools.manifests`. See docs/reference/containers.md.
 ARG WHEEL=source
 
-FROM docker.io/library/python:3.13-slim-bookworm AS base
+FROM docker.io/library/python:3.15-slim-bookworm AS base
 COPY requirements.lock /
 
 FROM base AS maturin
@@ -9,7 +9,7 @@ RUN grep '^maturin==' /requirements.lock > /maturin.txt \
     && pip install --no-cache-dir --only-binary :all: --requirement /maturin.txt
 
 # The wheel is for Python's stable ABI, so its build needs no Python.
-FROM docker.io/library/rust:1.95-slim-bookworm AS wheel-source
+FROM docker.io/library/rust:1.100-slim-bookworm AS wheel-source
 COPY --from=maturin /usr/local/bin/maturin /usr/local/bin/
 WORKDIR /source
 COPY LICENSE README.md pyproject.toml ./

@@ -9,9 +9,9 @@ use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBytes, PyDict, PyInt, PyList, PyTuple, PyType};
 
 use crate::channel::store::ChannelStore;
-use crate::payloads::{length_of, LENGTH_BYTES};
-use crate::runs::{pack, Appended, Layout, Run, Runs, KIND_XADD};
-use crate::values::{id_text, message_id, named_tuple, Id};
+use crate::payloads::{LENGTH_BYTES, length_of};
+use crate::runs::{Appended, KIND_XADD, Layout, Run, Runs, pack};
+use crate::values::{Id, id_text, message_id, named_tuple};
 
 const OPCODE_RUN: u8 = 1;
 const OPCODE_RULES: u8 = 2;
@@ -47,7 +47,9 @@ impl<'a> Reader<'a> {
         if kind > KIND_XADD {
             return Err(PyLookupError::new_err(format!("message of kind {kind}")));
         }
-        if count == 0 || lengths.chunks_exact(LENGTH_BYTES).map(length_of).sum::<usize>() != size {
+        if count == 0
+            || lengths.as_chunks::<LENGTH_BYTES>().0.iter().map(|length| length_of(length)).sum::<usize>() != size
+        {
             return Err(PyValueError::new_err("a run is empty, or the lengths of its messages do not add up"));
         }
         Ok(Run { channel, kind, count: count as u32, body_bytes: size as u32, data: data.clone().unbind(), layout })

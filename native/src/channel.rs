@@ -30,10 +30,10 @@ use pyo3::types::{PyBytes, PyList};
 
 use crate::channel::cold::{Cold, Disk, Goal, Prefix};
 use crate::channel::tail::Tail;
-use crate::chunks::{end_of_pieces, id_at, pieces, Head, Piece, Trailer, TRAILER_BYTES};
+use crate::chunks::{Head, Piece, TRAILER_BYTES, Trailer, end_of_pieces, id_at, pieces};
 use crate::history::archive::Archive;
 use crate::payloads::damaged;
-use crate::values::{message_id, Id};
+use crate::values::{Id, message_id};
 
 /// Small pieces are gathered to a chunk of CHUNK_BYTES: each append copies the chunk, so it must be small. Two kinds of
 /// chunks may be larger: those with fewer than CHUNK_FEW messages, and those of channels with more than LARGE_LENGTH
@@ -201,11 +201,7 @@ impl Channel {
     }
 
     fn memory(&self, py: Python<'_>) -> PyResult<usize> {
-        if self.is_on_disk() {
-            Ok(0)
-        } else {
-            self.resident_memory(py)
-        }
+        if self.is_on_disk() { Ok(0) } else { self.resident_memory(py) }
     }
 
     fn stored(&self, py: Python<'_>) -> u64 {

@@ -10,7 +10,7 @@
 
 use pyo3::prelude::*;
 
-use crate::payloads::{damaged, length_of, LENGTH_BYTES};
+use crate::payloads::{LENGTH_BYTES, damaged, length_of};
 use crate::values::Id;
 
 pub const HEADER_BYTES: usize = 25;
@@ -139,7 +139,7 @@ impl<'a> Piece<'a> {
     }
 
     pub fn lengths(&self, skip: u32) -> impl Iterator<Item = u32> + use<'a> {
-        self.lengths.chunks_exact(LENGTH_BYTES).skip(skip as usize).map(|length| length_of(length) as u32)
+        self.lengths.as_chunks::<LENGTH_BYTES>().0.iter().skip(skip as usize).map(|length| length_of(length) as u32)
     }
 
     pub fn write(&self, out: &mut impl std::io::Write) -> std::io::Result<()> {

@@ -8,7 +8,7 @@ use pyo3::types::{PyBytes, PyIterator, PyList, PySlice, PyTuple};
 use rmp::{decode, encode};
 
 use crate::resp::number;
-use crate::values::{message_id, Id};
+use crate::values::{Id, message_id};
 
 /// `ms-seq`, in canonical form.
 pub fn parse_id(text: &[u8]) -> Option<Id> {

@@ -20,10 +20,10 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
 use raft::eraftpb::EntryType;
 
-use crate::errors::{caught, Error, Result};
+use crate::errors::{Error, Result, caught};
 use crate::log::disk::Disk;
 use crate::log::group::OnDamage;
-use crate::log::logcore::{lock, LogCore, SharedCore};
+use crate::log::logcore::{LogCore, SharedCore, lock};
 use crate::log::memory::Memory;
 use crate::log::record::Index;
 use crate::log::store::Store;

@@ -29,7 +29,7 @@ use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyTuple};
 
-use crate::resp::templates::{list_of, Parts, Templates};
+use crate::resp::templates::{Parts, Templates, list_of};
 use host::{Answer, Event, Host, Job, Limits};
 
 type Value<'py> = Bound<'py, PyAny>;
@@ -64,7 +64,7 @@ impl Drop for LuaMachine {
 
 /// SAFETY: the caller keeps the object alive for as long as the slice is used.
 unsafe fn view(bytes: &Bound<'_, PyBytes>) -> &'static [u8] {
-    &*std::ptr::from_ref(bytes.as_bytes())
+    unsafe { &*std::ptr::from_ref(bytes.as_bytes()) }
 }
 
 impl LuaMachine {

@@ -15,7 +15,7 @@ pub fn length_of(bytes: &[u8]) -> usize {
 /// The items of `u32 lengths[count], bodies` at the start of `data`. An item that does not fit is None.
 pub fn items(data: &[u8], count: usize) -> Option<impl Iterator<Item = Option<&[u8]>>> {
     let (lengths, mut rest) = data.split_at_checked(count.checked_mul(LENGTH_BYTES)?)?;
-    Some(lengths.chunks_exact(LENGTH_BYTES).map(move |length| {
+    Some(lengths.as_chunks::<LENGTH_BYTES>().0.iter().map(move |length| {
         let cut = rest.split_at_checked(length_of(length));
         rest = cut.map_or(&[], |(_, rest)| rest);
         cut.map(|(item, _)| item)

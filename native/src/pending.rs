@@ -12,7 +12,7 @@ use pyo3::prelude::*;
 
 use crate::channel::excerpt::Excerpt;
 use crate::ids::Ids;
-use crate::values::{message_id, Id};
+use crate::values::{Id, message_id};
 
 /// In a snapshot a block is u32 count, then columns of so many bytes: ms, seq, time, deliveries, consumer.
 const COLUMNS: [usize; 5] = [8, 8, 8, 8, 4];

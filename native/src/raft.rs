@@ -14,11 +14,11 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PyTuple};
 use raft::eraftpb::{ConfState, Message, MessageType, Snapshot};
 
-use crate::errors::{caught, Error, Result};
-use crate::log::logcore::{lock, SharedCore, BOOTSTRAP_INDEX, BOOTSTRAP_TERM};
+use crate::errors::{Error, Result, caught};
 use crate::log::Log;
+use crate::log::logcore::{BOOTSTRAP_INDEX, BOOTSTRAP_TERM, SharedCore, lock};
 use crate::raft::node::{Node, Settings};
-use crate::raft::ready::{encode_all, role_number, snapshot_tuple, Ready};
+use crate::raft::ready::{Ready, encode_all, role_number, snapshot_tuple};
 use crate::raft::storage::conf_state_fault;
 use crate::raft::validate::{decode, head};
 

@@ -8,9 +8,9 @@ use std::fs::{File, OpenOptions};
 use std::io::{Error, ErrorKind, Result};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicIsize, Ordering::Relaxed};
-use std::sync::mpsc::{sync_channel, SyncSender};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicIsize, Ordering::Relaxed};
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 use std::time::Duration;
 
@@ -33,10 +33,11 @@ pub fn remove(path: &Path) -> Result<()> {
     let is_large = path.symlink_metadata().is_ok_and(|found| found.is_file() && found.len() > STEP_BYTES);
     let file = is_large.then(|| OpenOptions::new().write(true).custom_flags(libc::O_NOFOLLOW).open(path));
     std::fs::remove_file(path)?;
-    if let (Some(Ok(file)), Some(directory)) = (file, path.parent()) {
-        if has_room(&file) && queue().try_send((file, directory.to_owned())).is_ok() {
-            QUEUED.fetch_add(1, Relaxed);
-        }
+    if let (Some(Ok(file)), Some(directory)) = (file, path.parent())
+        && has_room(&file)
+        && queue().try_send((file, directory.to_owned())).is_ok()
+    {
+        QUEUED.fetch_add(1, Relaxed);
     }
     Ok(())
 }

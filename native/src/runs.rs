@@ -6,8 +6,8 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PySequence};
 
-use crate::payloads::{slices_of, split, LENGTH_BYTES};
-use crate::values::{message_id, Id};
+use crate::payloads::{LENGTH_BYTES, slices_of, split};
+use crate::values::{Id, message_id};
 
 pub const KIND_XADD: u8 = 2;
 const RECORD_BYTES: usize = 33;

@@ -38,8 +38,8 @@ fn size_of_list(list: &Bound<'_, PyList>, item_bytes: usize) -> usize {
         // SAFETY: the position is in the list, which keeps its items alive: no Python code runs meanwhile.
         let item = unsafe { Borrowed::from_ptr(list.py(), ffi::PyList_GetItem(list.as_ptr(), at as isize)) };
         match item.is_exact_instance_of::<PyBytes>() {
-            // SAFETY: bytes have a variable size, which is their length.
-            true => unsafe { ffi::Py_SIZE(item.as_ptr()) as usize },
+            // SAFETY: the item is bytes, so the call cannot fail.
+            true => unsafe { ffi::PyBytes_Size(item.as_ptr()) as usize },
             false => size_of_field(&item, item_bytes),
         }
     };

@@ -37,8 +37,8 @@ def client_context(ca: File | None = None, cert: File | None = None, key: File |
         raise ValueError(f"{ca}: {_reason(error)}") from None
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     if ca:
-        # From Python 3.13 on, the default refuses a CA without a key usage, as `openssl req -x509` makes it. Nodes
-        # accept such a CA from each other on every Python, so their edges and clients do, too.
+        # Python's default refuses a CA without a key usage, as `openssl req -x509` makes it. Nodes accept such a CA
+        # from each other, so their edges and clients do, too.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     if cert is not None:
         load(context, cert, key)

@@ -234,7 +234,7 @@ class _Items(Generic[Item]):
         """Return the next item, or `None` if the iteration has ended or no item arrives within `timeout` seconds."""
         try:
             return self._next(timeout)
-        except (TimeoutError, StopIteration):
+        except TimeoutError, StopIteration:
             return None
 
     def _next(self, timeout: float | None) -> Item:

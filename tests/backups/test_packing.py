@@ -2,10 +2,10 @@
 
 import functools
 import tracemalloc
+from compression import zstd
 from pathlib import Path
 
 import pytest
-import zstandard
 
 from riverbus.backups import packing
 from riverbus.backups.packing import chunks_of, packed, unpacked
@@ -35,7 +35,7 @@ def test_each_form_comes_back(sealed):
     data = plain(size=200_000)
     compressed = b"".join(packed([data], ""))
     assert unpack(data) == unpack(compressed) == unpack(sealed) == data
-    assert zstandard.decompress(compressed, MIB) == data
+    assert zstd.decompress(compressed) == data
     assert data[1000:1016] not in sealed
 
 

@@ -18,16 +18,16 @@ from tests.browser.test_retried_jobs import started
 from tests.browser.test_streams import reload
 from tests.js.test_package import CONFIG, SECRET
 from tests.kit.cluster import running
-from tests.kit.js import CHAT, CHAT_MODULES, NODE_22, ROOT, link_modules
+from tests.kit.js import CHAT, CHAT_MODULES, NODE, ROOT, link_modules
 from tests.kit.ports import free_ports
 from tests.kit.proxies import is_listening
 from tests.kit.waiting import until
 
-pytestmark = [pytest.mark.needs(CHROMIUM, AXE, NODE_22, CHAT_MODULES), pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.needs(CHROMIUM, AXE, NODE, CHAT_MODULES), pytest.mark.timeout(300)]
 
 FRAMEWORKS = ROOT / ".venv-clients/ai"
 BACKENDS = {
-    "javascript": (NODE_22, "backend.mjs"),
+    "javascript": (NODE, "backend.mjs"),
     "python": (f"PYTHONPATH={FRAMEWORKS}", sys.executable, "backend.py"),
 }
 NUMBERS = "".join(f" {number}" for number in range(30))
@@ -132,7 +132,7 @@ def project(request, tmp_path):
     shutil.copy(Path(__file__).with_name("held_model.mjs"), folder)
     link_modules(folder, CHAT_MODULES)
     program, *arguments = shlex.split(json.loads((CHAT / "package.json").read_text())["scripts"]["build"])
-    subprocess.run([NODE_22, CHAT_MODULES / ".bin" / program, *arguments], cwd=folder, check=True)
+    subprocess.run([NODE, CHAT_MODULES / ".bin" / program, *arguments], cwd=folder, check=True)
     return folder
 
 
@@ -214,7 +214,7 @@ async def test_two_devices_end_with_the_same_text(project, tmp_path):
             "OPENAI_BASE_URL": f"http://127.0.0.1:{model_port}/v1",
             "OPENAI_API_KEY": "none",
         }
-        await enter(started(project, NODE_22, "held_model.mjs", model_port))
+        await enter(started(project, NODE, "held_model.mjs", model_port))
         backend = await start_backend()
         browser = await enter(chromium(tmp_path / "profile"))
         url = f"http://127.0.0.1:{port}/?chat=42"

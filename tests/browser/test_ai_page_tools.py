@@ -10,12 +10,12 @@ from tests.browser.test_retried_jobs import started
 from tests.browser.test_streams import reload
 from tests.js.test_package import CONFIG, SECRET
 from tests.kit.cluster import running
-from tests.kit.js import CHAT_MODULES, NODE_22, link_modules
+from tests.kit.js import CHAT_MODULES, NODE, link_modules
 from tests.kit.ports import free_ports
 from tests.kit.proxies import is_listening
 from tests.kit.waiting import until
 
-pytestmark = [pytest.mark.needs(CHROMIUM, NODE_22, CHAT_MODULES), pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.needs(CHROMIUM, NODE, CHAT_MODULES), pytest.mark.timeout(180)]
 
 SHOWN = "document.querySelector('p')?.textContent.endsWith(%r)"
 
@@ -76,7 +76,7 @@ async def test_each_call_runs_once(tmp_path):
     url = f"http://127.0.0.1:{port}/"
     async with running(tmp_path, count=1, config=CONFIG) as cluster, chromium(tmp_path / "profile") as browser:
         streams = f"http://127.0.0.1:{cluster.nodes[0].http_port}/streams/app-key"
-        async with started(project, NODE_22, "backend.mjs", port, streams, SECRET):
+        async with started(project, NODE, "backend.mjs", port, streams, SECRET):
             await until(lambda: is_listening(port), "the backend listens", 60)
             await a_reload_before_a_tool(browser, url, project)
             await a_reload_during_a_tool(browser, url, project)

@@ -62,8 +62,6 @@ class Run:
         """`chosen` are pytest's arguments that say which tests: files or ids, and -k."""
         path.mkdir()
         with tarfile.open(suite.source) as archive:
-            # The argument `filter` came with Python 3.11.4; pip has compared the archive's hash.
-            archive.extraction_filter = getattr(tarfile, "data_filter", lambda member, _: member)
             archive.extractall(path)
         folder = path / suite.archive
         for file, text, replacement in suite.places:

@@ -32,7 +32,7 @@ def check_metadata(metadata: Message) -> None:
     assert (metadata["Name"], metadata["Version"]) == ("riverbus", riverbus.__version__)
     assert metadata["License-Expression"] == "Apache-2.0"
     assert set(metadata.get_all("License-File", [])) == LICENSES
-    assert metadata["Requires-Python"] == ">=3.11"
+    assert metadata["Requires-Python"] == ">=3.15"
     assert metadata["Description-Content-Type"].startswith("text/markdown")
 
 
@@ -69,14 +69,14 @@ def wheel() -> Path:
 def pythons() -> list[str]:
     """One of each version. What pyenv puts in the path works only for chosen versions."""
     places = [*map(str, Path.home().glob(".pyenv/versions/*/bin")), *os.get_exec_path()]
-    names = [f"python3.{minor}" for minor in range(11, NEWEST_MINOR)]
+    names = [f"python3.{minor}" for minor in range(15, NEWEST_MINOR)]
     return [found for name in names if (found := shutil.which(name, path=os.pathsep.join(places)))]
 
 
 @pytest.mark.long
 @pytest.mark.needs(ROOT / "dist", optional=True)
 def test_the_wheel_has_the_package_and_no_tests() -> None:
-    assert wheel().name.startswith(f"{NAME}-cp311-abi3-manylinux_2_28_")
+    assert wheel().name.startswith(f"{NAME}-cp315-abi3-manylinux_2_28_")
     information = f"{NAME}.dist-info"
     with ZipFile(wheel()) as archive:
         names = set(archive.namelist())

@@ -12,7 +12,7 @@ from riverbus import _native
 from tests.deploy.test_packages import NAME, output
 
 PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check")
-TAG = "cp311-abi3-" + re.sub(r"[-.]", "_", sysconfig.get_platform())
+TAG = "cp315-abi3-" + re.sub(r"[-.]", "_", sysconfig.get_platform())
 WHEEL = f"{NAME}.dist-info/WHEEL"
 RECORD = f"{NAME}.dist-info/RECORD"
 

@@ -73,7 +73,7 @@ class Arena:
                 continue
             try:
                 leaders = [shard["leader"] for shard in (await node.status()).get("shards", ()) if shard["leader"]]
-            except (OSError, TimeoutError):
+            except OSError, TimeoutError:
                 continue
             if leaders:
                 return self.cluster.node(max(sorted(set(leaders)), key=leaders.count))

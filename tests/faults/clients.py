@@ -79,14 +79,14 @@ class RawPublisher:
             try:
                 async with asyncio.timeout(CONNECT_S):
                     reader, writer = await asyncio.open_connection("127.0.0.1", place.port)
-            except (OSError, TimeoutError):
+            except OSError, TimeoutError:
                 await pace(POLL_S)
                 continue
             self._reader = hiredis.Reader()
             self._is_leaving = False
             try:
                 await self._converse(place, reader, writer)
-            except (OSError, hiredis.ProtocolError):
+            except OSError, hiredis.ProtocolError:
                 pass
             finally:
                 writer.transport.abort()

@@ -331,6 +331,6 @@ async def _wait_installing(arena: Arena, node: Node) -> None:
             if b"receiving a snapshot" in (await node.get("/readyz"))[1]:
                 arena.counts["snapshots interrupted"] += 1
                 return
-        except (OSError, TimeoutError):
+        except OSError, TimeoutError:
             pass
         await arena.rest(POLL_S / 5)

@@ -28,7 +28,8 @@ def built(directory: Path) -> Path:
     if compiler is None:
         pytest.fail("the fault scenarios compile a small library for slow disks and clocks that jump: they need cc")
     library = directory / "preload.so"
-    command = [compiler, "-shared", "-fPIC", "-O1", "-Wall", "-Werror", "-o", str(library), str(SOURCE), "-ldl"]
+    flags = "-std=gnu23", "-shared", "-fPIC", "-O1", "-Wall", "-Werror"
+    command = [compiler, *flags, "-o", str(library), str(SOURCE), "-ldl"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     return library

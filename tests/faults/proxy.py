@@ -242,7 +242,7 @@ class Pipe:
                 await self._network.wait_change()
             async with asyncio.timeout(CONNECT_S):
                 await loop.create_connection(lambda: self.target, "127.0.0.1", self._port)
-        except (OSError, TimeoutError):
+        except OSError, TimeoutError:
             self.dialer.reset()
         finally:
             self._connecting = None

@@ -228,7 +228,7 @@ async def _node_of(cluster: Cluster, subscriber: Subscriber) -> Node:
         connection: Any = subscriber.pubsub.connection
         try:
             found[:] = [connection._sock.getpeername()[0]]
-        except (OSError, AttributeError):
+        except OSError, AttributeError:
             return False
         return True
 

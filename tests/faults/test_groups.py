@@ -88,7 +88,7 @@ async def produce(work: Work, name: str) -> None:
                 done = time.monotonic()
                 work.added.append(Event(invoked, done, name, "publish", STREAM, value, "ok", id_of(id_), node.id))
                 await pace(0.005)
-        except (RedisError, OSError):
+        except RedisError, OSError:
             await pace(POLL_S)
         finally:
             await client.aclose()
@@ -114,7 +114,7 @@ async def consume(work: Work, member: str, *, drains: bool = False) -> None:
                     named = tuple((id_, None) for id_ in dict(given))  # what was just new may have been claimed, too
                     ids = [id_.to_bytes() for id_, _ in named]
                     await work.ask(client, node, member, "ack", client.xack(STREAM, GROUP, *ids), named)
-        except (RedisError, OSError):
+        except RedisError, OSError:
             await pace(POLL_S)
         finally:
             await client.aclose()

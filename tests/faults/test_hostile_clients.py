@@ -283,7 +283,7 @@ async def test_a_client_that_never_reads_its_replies_is_stopped(is_long: bool, t
                     async with asyncio.timeout(0.1):
                         await writer.drain()
                     assert node.rss_bytes() - before < 256 * MIB
-            except (ConnectionError, TimeoutError):
+            except ConnectionError, TimeoutError:
                 pass
             await bystander.wait_served()
             assert node.rss_bytes() - before < 256 * MIB

@@ -137,7 +137,7 @@ async def _send_all(port: int, numbers: range) -> int:
         async with asyncio.timeout(3):
             while answers < len(numbers) and (line := await reader.readline()):
                 answers += line.startswith((b"$", b"-"))
-    except (OSError, TimeoutError):
+    except OSError, TimeoutError:
         pass
     finally:
         writer.transport.abort()

@@ -119,7 +119,7 @@ class Publisher:
             try:
                 await client.initialize()
                 await self._publish_to(node, client)
-            except (RedisError, OSError):
+            except RedisError, OSError:
                 await pace(POLL_S)
             finally:
                 await client.aclose()
@@ -190,7 +190,7 @@ async def watching_hashes(history: History, cluster: Cluster) -> AsyncIterator[N
                     continue
                 try:
                     history.observe_status(await node.status())
-                except (OSError, TimeoutError):
+                except OSError, TimeoutError:
                     pass
             await pace(10 * POLL_S)
 
@@ -214,7 +214,7 @@ async def reading(
             try:
                 for event in await step(node, channel, f"early reader {count}"):
                     history.add(event)
-            except (RedisError, OSError):
+            except RedisError, OSError:
                 pass  # the node is down, or cut off and says so
             await pace(every_s)
 

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from tests.js.test_ai import check_at_a_node
-from tests.kit.js import CHAT_MODULES, NODE_22
+from tests.kit.js import CHAT_MODULES, NODE
 
-pytestmark = pytest.mark.needs(NODE_22, CHAT_MODULES)
+pytestmark = pytest.mark.needs(NODE, CHAT_MODULES)
 
 
 @pytest.mark.parametrize("subject", ["lag", "versions"])

@@ -13,11 +13,11 @@ from tests.browser.test_ai_chat import BACKENDS, FRAMEWORKS
 from tests.browser.test_retried_jobs import run
 from tests.js.test_package import CONFIG, SECRET
 from tests.kit.cluster import running
-from tests.kit.js import CHAT, CHAT_MODULES, NODE_22, link_modules
+from tests.kit.js import CHAT, CHAT_MODULES, NODE, link_modules
 from tests.kit.plugin import variation
 from tests.kit.ports import free_ports
 
-pytestmark = [pytest.mark.needs(NODE_22, CHAT_MODULES, FRAMEWORKS), pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.needs(NODE, CHAT_MODULES, FRAMEWORKS), pytest.mark.timeout(900)]
 
 DATABASE_AND_APPROVAL = {
     "javascript": ("load, save, ", "toolApproval: { pay: 'user-approval' }, "),
@@ -68,4 +68,4 @@ async def test_histories_agree_and_no_effect_happens_twice(language, is_whole, s
             "OPENAI_API_KEY": "none",
         }
         variables = (f"{name}={value}" for name, value in environment.items())
-        await run(project, "env", *variables, NODE_22, "steps.mjs", json.dumps(plan))
+        await run(project, "env", *variables, NODE, "steps.mjs", json.dumps(plan))

@@ -11,7 +11,7 @@ PACKAGE = ROOT / "src/riverbus/js"
 MODULES = ROOT / ".venv-clients/node/node_modules"
 CHAT = ROOT / "examples/chat"
 CHAT_MODULES = ROOT / ".venv-clients/chat/node_modules"
-NODE_22 = ROOT / ".venv-clients/node22/bin/node"
+NODE = "node"
 
 
 def install_scripts(source: Path = ROOT / "tests/clients/node", installed: Path = MODULES.parent) -> None:

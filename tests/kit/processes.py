@@ -114,7 +114,7 @@ def is_ready(admin_port: int, tls: ssl.SSLContext | None = None) -> bool:
             with connection.getresponse() as response:
                 response.read()
                 return response.status == 200
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return False
 
 

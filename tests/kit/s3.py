@@ -107,6 +107,6 @@ def _stores(client):
             client.create_bucket(Bucket=BUCKET)
         client.put_object(Bucket=BUCKET, Key="probe", Body=bytes(4096))
         client.delete_object(Bucket=BUCKET, Key="probe")
-    except (BotoCoreError, ClientError):
+    except BotoCoreError, ClientError:
         return False
     return True

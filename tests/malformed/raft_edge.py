@@ -186,7 +186,7 @@ def samples() -> tuple[tuple[int, int, bytes], ...]:
                 cluster.deliver()
                 cluster.nodes[3].raft.read_index(b"late")
                 cluster.tick(2)
-            except (RaftError, AssertionError, KeyError):
+            except RaftError, AssertionError, KeyError:
                 continue  # a story that cannot go on has given what it has
     return tuple(found)
 

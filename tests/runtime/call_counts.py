@@ -41,7 +41,6 @@ CLIENTS = 50
 ROUNDS = 9
 _STEP_S = 0.001  # a virtual sleep ends only when the node has nothing left to do
 _STEPS_MAX = 5_000
-_INLINED = ("<listcomp>", "<dictcomp>", "<setcomp>")  # no calls from Python 3.12 on
 
 _PAYLOAD = re.escape(loads.PAYLOAD)
 _MESSAGE = rf"\*3\r\n\$7\r\nmessage\r\n.*{_PAYLOAD}\r\n"
@@ -326,7 +325,7 @@ def _recording(is_over: Callable[[], bool] = bool) -> Iterator[list[tuple[str, s
     calls: list[tuple[str, str]] = []
 
     def record(frame: FrameType, event: str, _: object) -> None:
-        if event == "call" and frame.f_code.co_name not in _INLINED:
+        if event == "call":
             module, caller = _module_of(frame), _module_of(frame.f_back)
             is_ours = module.startswith("riverbus.") or caller.startswith("riverbus.")
             is_clients = module.startswith("riverbus.client.") or caller.startswith("riverbus.client.")

@@ -101,7 +101,7 @@ def last_find(name):
     """Returns the cached seed of a bug, or None if it is missing or unreadable."""
     try:
         return int((CACHE / name).read_text())
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return None
 
 

@@ -34,8 +34,7 @@ def library(tmp_path_factory):
 def cluster(commit, count, tmp_path, library):
     """The recorded cluster, not started yet. Its clocks show a minute after the recording, because answers expire."""
     with tarfile.open(DIRECTORY / f"{commit}-{count}.tar.xz") as archive:
-        archive.extraction_filter = getattr(tarfile, "tar_filter", None)  # since Python 3.11.4
-        archive.extractall(tmp_path)
+        archive.extractall(tmp_path, filter="tar")
     recorded_s = (tmp_path / "replies.json").stat().st_mtime
     control = Control(library, tmp_path / "control")
     with closing(control), at_fixed_ports(tmp_path, count) as made:

@@ -83,7 +83,7 @@ def test_the_python_imports_of_all_samples_exist(samples):
 def exists(name):
     try:
         pkgutil.resolve_name(name)
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         return False
     return True
 

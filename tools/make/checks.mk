@@ -24,7 +24,7 @@ DEMO_PAGES := src/riverbus/runtime/pusher/static
 DEMO_SCRIPTS := $(patsubst $(DEMO_PAGES)/%,$(JS_TOOLS)/%.mjs,$(wildcard $(DEMO_PAGES)/*.html))
 
 $(JS_TOOLS)/.installed: $(wildcard tools/js/package*.json)
-	@command -v npm >/dev/null || { echo "The checks of JavaScript need npm, and Node.js 20.19 or newer" >&2; exit 1; }
+	@command -v npm >/dev/null || { echo "The checks of JavaScript need npm, and Node.js 26 or newer" >&2; exit 1; }
 	@mkdir -p $(JS_TOOLS)
 	cp $^ $(JS_TOOLS)/
 	cd $(JS_TOOLS) && $(NPM_CI)

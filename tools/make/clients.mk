@@ -31,29 +31,14 @@ $(CLIENTS)/.programs: $(wildcard tests/programs/node/package*.json)
 $(CLIENTS)/.site: $(wildcard tests/programs/site/package*.json)
 $(CLIENTS)/.vite: $(wildcard tests/js/project/package*.json)
 $(CLIENTS)/.axe: $(wildcard tests/browser/package*.json)
-$(addprefix $(CLIENTS)/., node programs site vite axe): $(CLIENTS)/.%: | $(CLIENTS)/.python
+$(CLIENTS)/.chat: $(wildcard examples/chat/package*.json)
+$(addprefix $(CLIENTS)/., node programs site vite axe chat): $(CLIENTS)/.%: | $(CLIENTS)/.python
 	@mkdir -p $(CLIENTS)/$*
 	cp $^ $(CLIENTS)/$*/
 	@if command -v npm >/dev/null; \
 		then cd $(CLIENTS)/$* && $(NPM_CI); \
 		else echo "there is no npm: the Node.js applications are not installed" >&2; fi
 	@touch $@
-
-# AI SDK 7 needs Node.js 22. It comes from conda-forge, unless this machine has it.
-NODE_22 := $(CURDIR)/$(CLIENTS)/node22
-WITH_NODE_22 := PATH="$(NODE_22)/bin:$(CURDIR)/$(BIN):$$PATH"
-
-$(NODE_22)/bin/node:
-	@if node --eval 'process.exit(Number(parseInt(process.versions.node) < 22))' 2>/dev/null; \
-		then mkdir -p $(@D) && ln -sf "$$(node --print process.execPath)" $@; \
-		elif [ -n "$(MAMBA)" ]; \
-		then $(MAMBA) create --yes --override-channels --channel conda-forge --prefix $(NODE_22) 'nodejs>=22,<23' >/dev/null; \
-		else echo "the example chat needs Node.js 22, or micromamba, mamba or conda to install it" >&2; fi
-
-$(CLIENTS)/.chat: $(wildcard examples/chat/package*.json) | $(NODE_22)/bin/node
-	@mkdir -p $(CLIENTS)/chat
-	cp $^ $(CLIENTS)/chat/
-	@if [ -e $| ]; then (cd $(CLIENTS)/chat && $(WITH_NODE_22) $(NPM_CI)) && touch $@; fi
 
 $(CLIENTS)/.go: $(wildcard tests/clients/go/*) | $(CLIENTS)/.python
 	@if command -v go >/dev/null; \
@@ -109,7 +94,8 @@ failover: setup clients  ## Run clients in seven languages while nodes are kille
 	javac -nowarn -d $(CLIENTS)/java/classes -cp "$(CLIENTS)/java/*" tests/clients/java/Failover.java
 	$(PYTEST) -m long -s tests/clients/test_failover.py tests/clients/test_restarts.py
 
-examples/chat/node_modules/.package-lock.json: examples/chat/package-lock.json | $(NODE_22)/bin/node
-	@test -e $| && cd examples/chat && $(WITH_NODE_22) $(NPM_CI)
+examples/chat/node_modules/.package-lock.json: examples/chat/package-lock.json
+	@command -v npm >/dev/null || { echo "The example chat needs npm, and Node.js 26 or newer" >&2; exit 1; }
+	@cd examples/chat && $(NPM_CI)
 
 CHAT_NEEDS := examples/chat/node_modules/.package-lock.json $(if $(filter python,$(BACKEND)),setup $(CLIENTS)/.ai)

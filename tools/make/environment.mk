@@ -23,8 +23,8 @@ unexport PYTHONDONTWRITEBYTECODE
 # Each step prints what it is doing, because the first build takes a few minutes.
 $(VENV)/.python:
 	@echo "Making $(VENV) with $(PYTHON)"
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
-		|| { echo "Riverbus needs Python 3.11 or newer: make setup PYTHON=python3.12" >&2; exit 1; }
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 15))' \
+		|| { echo "Riverbus needs Python 3.15 or newer: make setup PYTHON=python3.15" >&2; exit 1; }
 	@$(PYTHON) -m venv $(VENV)
 	@touch $@
 
@@ -41,7 +41,7 @@ BUILD := MAKEFLAGS= $(BIN)/python -m tools.build
 # maturin builds the crate and installs the package in place: Python files need no further step.
 $(VENV)/.built: $(VENV)/.runs pyproject.toml $(NATIVE)
 	@command -v cargo >/dev/null \
-		|| { echo "The native crate needs cargo, of Rust 1.90 or newer: https://rustup.rs" >&2; exit 1; }
+		|| { echo "The native crate needs cargo, of Rust 1.100 or newer: https://rustup.rs" >&2; exit 1; }
 	@$(if $(wildcard $(OPTIMISED)),$(BUILD) release,CFLAGS="$(QUICK_CFLAGS)" $(BUILD) quick)
 	@touch $@
 

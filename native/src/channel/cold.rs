@@ -6,10 +6,10 @@ use imbl::OrdSet;
 use itertools::{Either, Itertools};
 use pyo3::prelude::*;
 
-use crate::chunks::{id_at, joined, pieces, Head};
+use crate::chunks::{Head, id_at, joined, pieces};
 use crate::history::archive::Archive;
 use crate::history::medium::Row;
-use crate::history::rows::{after, before, key, live_pieces, split_key, Summary, MESSAGES};
+use crate::history::rows::{MESSAGES, Summary, after, before, key, live_pieces, split_key};
 use crate::history::version::{Extent, Request};
 use crate::values::Id;
 

@@ -7,8 +7,8 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList};
 
 use crate::channel::tail::Tail;
-use crate::channel::{Channel, Garbage, CHUNK_COST, CHUNK_LARGE_BYTES};
-use crate::chunks::{joined, pieces, Trailer};
+use crate::channel::{CHUNK_COST, CHUNK_LARGE_BYTES, Channel, Garbage};
+use crate::chunks::{Trailer, joined, pieces};
 use crate::values::Id;
 
 impl Channel {

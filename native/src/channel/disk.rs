@@ -10,9 +10,9 @@ use pyo3::types::PyList;
 use crate::channel::cold::{Cold, Disk, Goal};
 use crate::channel::read::scan;
 use crate::channel::{Channel, Garbage};
-use crate::chunks::{pieces, Head, Piece};
+use crate::chunks::{Head, Piece, pieces};
 use crate::history::rows::after;
-use crate::values::{Id, ID_MAX};
+use crate::values::{ID_MAX, Id};
 
 const ALL: (Id, Id) = ((0, 0), ID_MAX);
 /// One `unload` frees no more, which takes a millisecond or two.

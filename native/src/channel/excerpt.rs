@@ -5,11 +5,11 @@
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyTuple, PyType};
 
-use crate::channel::read::scan;
 use crate::channel::Channel;
-use crate::chunks::{Piece, HEADER_BYTES};
+use crate::channel::read::scan;
+use crate::chunks::{HEADER_BYTES, Piece};
 use crate::payloads::{damaged, split};
-use crate::values::{message_id, named_tuple, next_id, Id, ID_MAX};
+use crate::values::{ID_MAX, Id, message_id, named_tuple, next_id};
 
 /// `keep` messages of the piece at `offset`, after its first `skip` ones.
 struct Part {

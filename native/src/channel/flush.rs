@@ -3,8 +3,8 @@
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
-use crate::channel::disk::Sealed;
 use crate::channel::Channel;
+use crate::channel::disk::Sealed;
 use crate::history::archive::Archive;
 use crate::history::damage::unless_damaged;
 use crate::history::job::{Job, Progress};

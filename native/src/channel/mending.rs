@@ -5,17 +5,17 @@ use std::sync::{Arc, Mutex};
 use itertools::Itertools;
 use pyo3::prelude::*;
 
-use crate::channel::cold::{Cold, Goal};
 use crate::channel::Channel;
+use crate::channel::cold::{Cold, Goal};
 use crate::chunks::id_at;
 use crate::history::damage::unless_damaged;
 use crate::history::export::Export;
 use crate::history::medium::SortedMap;
-use crate::history::rows::{self, key, split_key, EXPIRY, FIRST, MESSAGES, SAMPLE, SUMMARY};
+use crate::history::rows::{self, EXPIRY, FIRST, MESSAGES, SAMPLE, SUMMARY, key, split_key};
 use crate::history::version::Extent;
 use crate::history::volume::Volume;
 use crate::payloads::damaged;
-use crate::values::{Id, ID_MAX};
+use crate::values::{ID_MAX, Id};
 
 /// Below and above the keys that are exported.
 const START: &[u8] = &[0];
@@ -83,15 +83,15 @@ fn ids_in(span: &Span, Cold { archive, extent, .. }: &Cold) -> PyResult<(Id, Id)
             true => (span.after.as_slice().max(&low), span.before.as_slice().min(&high)),
             false => (&high[..], &low[..]),
         };
-        if tree.flushes <= span.flushes {
-            if let Some(row) = tree.map().range(&low, until).next_back() {
-                ids.0 = ids.0.max(rows::after(split_key(&row?.0)?.1).unwrap_or(ID_MAX));
-            }
+        if tree.flushes <= span.flushes
+            && let Some(row) = tree.map().range(&low, until).next_back()
+        {
+            ids.0 = ids.0.max(rows::after(split_key(&row?.0)?.1).unwrap_or(ID_MAX));
         }
-        if tree.flushes >= span.flushes {
-            if let Some(row) = tree.map().range(from, &high).next() {
-                ids.1 = ids.1.min(rows::before(id_at(&row?.1, 0)?).unwrap_or_default());
-            }
+        if tree.flushes >= span.flushes
+            && let Some(row) = tree.map().range(from, &high).next()
+        {
+            ids.1 = ids.1.min(rows::before(id_at(&row?.1, 0)?).unwrap_or_default());
         }
     }
     Ok(ids)
@@ -112,17 +112,19 @@ impl Mending {
             lose(START.into(), END.into());
         }
         let mut rest = map.as_ref().map(|map| map.range(&last, END));
-        let rows = std::iter::from_fn(move || loop {
-            if let Some(row) = unless_damaged(rest.as_mut()?.next()?) {
-                return Some(row.inspect(|(key, _)| key[..].clone_into(&mut last)));
+        let rows = std::iter::from_fn(move || {
+            loop {
+                if let Some(row) = unless_damaged(rest.as_mut()?.next()?) {
+                    return Some(row.inspect(|(key, _)| key[..].clone_into(&mut last)));
+                }
+                let map = map.as_deref()?;
+                let before = match resume_after(map, &last) {
+                    Ok(before) => before,
+                    Err(error) => return Some(Err(error)),
+                };
+                rest = (before != END).then(|| map.range(&before, END));
+                lose(std::mem::replace(&mut last, before.clone()), before);
             }
-            let map = map.as_deref()?;
-            let before = match resume_after(map, &last) {
-                Ok(before) => before,
-                Err(error) => return Some(Err(error)),
-            };
-            rest = (before != END).then(|| map.range(&before, END));
-            lose(std::mem::replace(&mut last, before.clone()), before);
         });
         Ok(Export::new(Vec::new(), rows, |row| Ok((![EXPIRY, FIRST, SAMPLE].contains(&row.0[0])).then_some(row))))
     }

@@ -4,10 +4,10 @@ use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBytes, PyList, PyType};
 
-use crate::channel::{trim, Channel};
-use crate::chunks::{pieces, Head, Piece, Trailer};
+use crate::channel::{Channel, trim};
+use crate::chunks::{Head, Piece, Trailer, pieces};
 use crate::errors::NotYet;
-use crate::values::{message_id, named_tuple, next_id, Id, ID_MAX};
+use crate::values::{ID_MAX, Id, message_id, named_tuple, next_id};
 
 /// One `read_after` examines no more pieces, even if it skips many of unwanted kinds.
 const PIECES_PER_READ_MAX: usize = 4096;
@@ -43,12 +43,11 @@ pub fn scan<'py>(
                     return Ok(());
                 }
             }
-        } else if let Some(cold) = channel.cold() {
-            if !cold
+        } else if let Some(cold) = channel.cold()
+            && !cold
                 .rows((first, last), reverse, |row, ids| visit_chunk(PyBytes::new(py, row), Head::default(), ids))?
-            {
-                break;
-            }
+        {
+            break;
         }
     }
     Ok(())

@@ -5,8 +5,8 @@
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
-use crate::channel::cold::Disk;
 use crate::channel::Channel;
+use crate::channel::cold::Disk;
 use crate::history::archive::Archive;
 use crate::history::rows::split_record;
 use crate::history::version::Extent;

@@ -11,10 +11,10 @@ use crate::channel::cold::Goal;
 use crate::channel::read::scan;
 use crate::channel::{Channel, Garbage, STORED_MESSAGE_COST};
 use crate::chunks::Piece;
-use crate::history::rows::{catalog_partition, APART_PREFIX, PARTITIONS};
+use crate::history::rows::{APART_PREFIX, PARTITIONS, catalog_partition};
 use crate::payloads::damaged;
-use crate::runs::{Appended, Run, KIND_XADD};
-use crate::values::{id_text, message_id, next_id, Id, ID_MAX};
+use crate::runs::{Appended, KIND_XADD, Run};
+use crate::values::{ID_MAX, Id, id_text, message_id, next_id};
 
 /// After a rule got smaller, an append may drop so much more than it adds.
 const SHRINK_MESSAGES: u64 = 65_536;

@@ -88,11 +88,7 @@ fn marked(mut marks: Marks, highest_first: bool) -> impl Iterator<Item = usize> 
 }
 
 fn or_unlimited(limit: usize) -> usize {
-    if limit == 0 {
-        usize::MAX
-    } else {
-        limit
-    }
+    if limit == 0 { usize::MAX } else { limit }
 }
 
 #[pymethods]

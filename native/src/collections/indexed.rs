@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use siphasher::sip::SipHasher13;
 
-use super::ranked::Ranked;
 use super::Pair;
+use super::ranked::Ranked;
 
 /// Lua prints 14 digits of a number, and JavaScript keeps 53 bits. A cursor survives both.
 const CURSOR_BITS: u32 = 46;
@@ -69,11 +69,7 @@ pub fn score_of(value: &[u8]) -> f64 {
 
 /// An integer that sorts as the score does. Both zeros give the same.
 pub fn score_order(score: f64) -> u64 {
-    if score < 0.0 {
-        !score.to_bits()
-    } else {
-        score.to_bits() | 1 << 63
-    }
+    if score < 0.0 { !score.to_bits() } else { score.to_bits() | 1 << 63 }
 }
 
 pub fn sort_key<'a>((name, value): Pair<'a>) -> (u64, &'a [u8]) {

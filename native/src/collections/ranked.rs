@@ -77,10 +77,10 @@ impl<T: Ord + Clone> Ranked<T> {
     pub fn remove(&mut self, wanted: &T) -> Option<T> {
         let old = self.root.replace(wanted, None)?;
         self.length -= 1;
-        if let Node::Branch(children) = &self.root {
-            if let [only] = children.as_slice() {
-                self.root = only.node.clone();
-            }
+        if let Node::Branch(children) = &self.root
+            && let [only] = children.as_slice()
+        {
+            self.root = only.node.clone();
         }
         Some(old)
     }

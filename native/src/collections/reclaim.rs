@@ -1,6 +1,6 @@
 //! Frees large containers on a thread of their own: a million elements would stop the event loop for 100 ms or more.
 
-use std::sync::mpsc::{channel, Sender};
+use std::sync::mpsc::{Sender, channel};
 use std::sync::{Mutex, PoisonError};
 use std::{mem, process, thread};
 

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::{iter, mem, ptr};
 
-use super::{clipped, digest_of, Totals};
+use super::{Totals, clipped, digest_of};
 
 /// A bit for each element of a leaf.
 pub type Marks = u128;

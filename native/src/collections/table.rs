@@ -10,9 +10,9 @@ use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyFloat, PyTuple};
 
-use super::indexed::{score_of, score_order, sort_key, Indexed};
-use super::packed::{Packed, HEADER_BYTES, STRING_BYTES_MAX};
-use super::{clipped, measure, reclaim, Pair, Totals};
+use super::indexed::{Indexed, score_of, score_order, sort_key};
+use super::packed::{HEADER_BYTES, Packed, STRING_BYTES_MAX};
+use super::{Pair, Totals, clipped, measure, reclaim};
 
 /// The memory of an element beside its strings: its allocation, and its slot in each tree.
 const ALLOCATION_COST: usize = 40;

@@ -9,15 +9,15 @@
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyTuple};
-use pyo3::{intern, PyTraverseError, PyVisit};
+use pyo3::{PyTraverseError, PyVisit, intern};
 
 use super::connection::Connection;
 use super::split_dict::SplitDict;
 use super::subscribers::Subscribers;
 use super::turn::Queue;
-use crate::runs::{Runs, KIND_XADD};
+use crate::runs::{KIND_XADD, Runs};
 use crate::values::add_to;
-use crate::values::{message_id, Id};
+use crate::values::{Id, message_id};
 
 const KIND_PUBLISH: u8 = 0;
 /// A piece of output ends after so many messages, or once it has so many bytes of payloads.

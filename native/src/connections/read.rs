@@ -4,12 +4,12 @@
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyString, PyTuple, PyType};
-use pyo3::{intern, PyTraverseError, PyVisit};
+use pyo3::{PyTraverseError, PyVisit, intern};
 
 use super::connection::Connection;
 use super::flight::READ;
 use super::turn::Queue;
-use crate::sizes::{size_of, ITEM_BYTES};
+use crate::sizes::{ITEM_BYTES, size_of};
 
 #[pyclass(subclass, module = "riverbus._native")]
 pub struct ReadBase {

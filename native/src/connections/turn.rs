@@ -5,7 +5,7 @@ use std::collections::{HashMap, VecDeque};
 
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList, PyString, PyTuple, PyType};
-use pyo3::{intern, PyTraverseError, PyVisit};
+use pyo3::{PyTraverseError, PyVisit, intern};
 
 use super::backlog::Backlog;
 use super::connection::{Connection, Joiner};

@@ -3,7 +3,7 @@
 //! An automaton serves a block of 64 entries. It is built anew once several of those have changed, and until then these
 //! are tried one by one. So are all for a long name, because most patterns read only a part of it.
 
-use super::automaton::{ones, Automaton, Step};
+use super::automaton::{Automaton, Step, ones};
 use super::pattern::Pattern;
 
 /// The longest name for automata. The index counts a longer one as several, and cuts a longer prefix or suffix.

@@ -56,11 +56,7 @@ fn take_class(rest: &mut &[u8]) -> ByteSet {
         *rest = behind;
     }
     *rest = rest.get(1..).unwrap_or_default();
-    if is_negated {
-        set.complement()
-    } else {
-        set
-    }
+    if is_negated { set.complement() } else { set }
 }
 
 impl Pattern {

@@ -9,10 +9,10 @@ use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::PyBytes;
 
 use crate::errors::NotYet;
-use crate::history::cache::{cost, Cache};
+use crate::history::cache::{Cache, cost};
 use crate::history::job::{Job, Progress};
 use crate::history::pins::Pins;
-use crate::history::rows::{after, catalog_partition, name_in, record_key, EXPIRY};
+use crate::history::rows::{EXPIRY, after, catalog_partition, name_in, record_key};
 use crate::history::version::{Extent, Page, Request, Version};
 use crate::history::volume::{Tree, Volume};
 use crate::history::{compaction, sample};

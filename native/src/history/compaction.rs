@@ -6,14 +6,14 @@
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
-use crate::chunks::{id_at, pieces, Head, Piece};
+use crate::chunks::{Head, Piece, id_at, pieces};
 use crate::history::job::Progress;
 use crate::history::medium::{Kind, Put};
-use crate::history::rows::{key, live_pieces, split_key, HOLE, MESSAGES};
+use crate::history::rows::{HOLE, MESSAGES, key, live_pieces, split_key};
 use crate::history::segment::SegmentWriter;
-use crate::history::version::{merged, Version};
+use crate::history::version::{Version, merged};
 use crate::history::volume::{Tree, Volume};
-use crate::values::{Id, ID_MAX};
+use crate::values::{ID_MAX, Id};
 
 fn position(all: &[Tree], some: &[Tree]) -> Option<usize> {
     let ids = |trees: &[Tree]| trees.iter().map(|tree| tree.id).collect::<Vec<_>>();

@@ -14,7 +14,7 @@ use crate::chunks::joined;
 use crate::history::archive::Archive;
 use crate::history::compaction::Sieve;
 use crate::history::medium::Row;
-use crate::history::rows::{key, HOLE, MESSAGES, SAMPLE, SUMMARY};
+use crate::history::rows::{HOLE, MESSAGES, SAMPLE, SUMMARY, key};
 use crate::history::version::merged;
 use crate::history::volume::Tree;
 

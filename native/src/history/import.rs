@@ -8,10 +8,10 @@ use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::PyIterator;
 
-use crate::chunks::{pieces, Head, Piece};
+use crate::chunks::{Head, Piece, pieces};
 use crate::history::export::take_row;
 use crate::history::medium::{Kind, Put};
-use crate::history::rows::{self, Outline, EXPIRY, FIRST, HOLE, MESSAGES, PRESENT, RECORD};
+use crate::history::rows::{self, EXPIRY, FIRST, HOLE, MESSAGES, Outline, PRESENT, RECORD};
 use crate::history::segment::SegmentWriter;
 use crate::history::volume::{Tree, Volume};
 use crate::values::Id;

@@ -1,12 +1,12 @@
 //! Work that waits for the disk. It runs on any thread, without the GIL, and takes effect on the event loop.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread;
 
+use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::{PyOSError, PyRuntimeError};
 use pyo3::prelude::*;
-use pyo3::IntoPyObjectExt;
 
 use crate::errors::caught;
 use crate::system;

@@ -15,10 +15,10 @@
 
 use pyo3::prelude::*;
 
-use crate::chunks::{pieces, Head, Piece};
+use crate::chunks::{Head, Piece, pieces};
 use crate::history::medium::Row;
 use crate::payloads::damaged;
-use crate::values::{next_id, Id};
+use crate::values::{Id, next_id};
 
 pub const EXPIRY: u8 = b'e';
 pub const FIRST: u8 = b'f';

@@ -12,7 +12,7 @@ use pyo3::prelude::*;
 use crate::chunks::Piece;
 use crate::history::job::Job;
 use crate::history::medium::Put;
-use crate::history::rows::{key, pack, unpack, HOLE, RECORD, SAMPLE};
+use crate::history::rows::{HOLE, RECORD, SAMPLE, key, pack, unpack};
 use crate::history::version::Version;
 use crate::history::volume::Tree;
 

@@ -4,7 +4,7 @@ use pyo3::prelude::*;
 
 use crate::chunks::Piece;
 use crate::history::medium::Put;
-use crate::history::rows::{after, key, Summary, MESSAGES};
+use crate::history::rows::{MESSAGES, Summary, after, key};
 use crate::history::sample::Sample;
 
 /// Only a single message makes a row much larger.

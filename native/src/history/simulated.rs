@@ -1,7 +1,7 @@
 //! The Python class `SimTrees`, with which the simulator inspects trees in memory and makes them fail.
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use pyo3::prelude::*;
 

@@ -7,9 +7,9 @@ use pyo3::prelude::*;
 use crate::chunks::{id_at, joined};
 use crate::history::job::Progress;
 use crate::history::medium::Row;
-use crate::history::rows::{self, key, live_pieces, split_key, Summary, HOLE, MESSAGES, SUMMARY};
+use crate::history::rows::{self, HOLE, MESSAGES, SUMMARY, Summary, key, live_pieces, split_key};
 use crate::history::volume::Tree;
-use crate::values::{Id, ID_MAX};
+use crate::values::{ID_MAX, Id};
 
 const PAGE_BYTES: usize = 64 << 10;
 

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use pyo3::prelude::*;
 
 use crate::errors::HistoryDamaged;
-use crate::history::damage::{damage_in, unless_damaged, Lost, Watched};
+use crate::history::damage::{Lost, Watched, damage_in, unless_damaged};
 use crate::history::files::Directory;
 use crate::history::job::{Job, Progress};
 use crate::history::medium::{Fill, Kind, Medium, Put, SortedMap};

@@ -2,22 +2,22 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, Sender};
-use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
 use raft::eraftpb::Entry;
 use raft_engine::{Command, Config, Engine, LogBatch, ReadableSize, RecoveryMode};
 
-use crate::errors::{caught, caught_everywhere, Error, Result};
+use crate::errors::{Error, Result, caught, caught_everywhere};
 use crate::log::files::Files;
 use crate::log::marker::Marker;
 use crate::log::record::Record;
 use crate::log::state::WriterState;
 use crate::log::store::{Batch, Store};
 use crate::log::writer::{
-    region, Entries, Job, Writer, INDEX_KEY, INDEX_REGION, META_PREFIX, META_PRESENT, RECORD_KEY,
+    Entries, INDEX_KEY, INDEX_REGION, Job, META_PREFIX, META_PRESENT, RECORD_KEY, Writer, region,
 };
 
 pub struct Disk {
@@ -93,10 +93,10 @@ impl Disk {
         for group in self.groups() {
             let record = engine.get(region(group), RECORD_KEY).and_then(|bytes| Record::decode(&bytes));
             let first = engine.first_index(region(group));
-            if let (Some(record), Some(first)) = (record, first) {
-                if first <= record.truncated_index {
-                    batch.add_command(region(group), Command::Compact { index: record.truncated_index + 1 });
-                }
+            if let (Some(record), Some(first)) = (record, first)
+                && first <= record.truncated_index
+            {
+                batch.add_command(region(group), Command::Compact { index: record.truncated_index + 1 });
             }
         }
         match caught(|| engine.write(&mut batch, false)) {

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use raft::eraftpb::Entry;
 
 use crate::errors::{Error, Result};
-use crate::log::record::{meta_share, Record};
+use crate::log::record::{Record, meta_share};
 use crate::log::store::Store;
 
 /// A group keeps so much, or its equal part of the cache, even when the log's other groups fill all of it.

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use raft::eraftpb::{ConfState, Entry, HardState};
 
 use crate::errors::{Error, Result};
-use crate::log::group::{cache_share, cache_tail, Group, OnDamage, CACHE_LOG_BYTES};
+use crate::log::group::{CACHE_LOG_BYTES, Group, OnDamage, cache_share, cache_tail};
 use crate::log::record::Index;
 use crate::log::store::{Batch, Change, Store};
 use crate::log::windows::Windows;

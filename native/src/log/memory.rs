@@ -12,7 +12,7 @@ use protobuf::Message as _;
 use raft::eraftpb::Entry;
 
 use crate::errors::{Error, Result};
-use crate::log::state::{new_wakeup, WriterState};
+use crate::log::state::{WriterState, new_wakeup};
 use crate::log::store::{Batch, Store};
 use crate::log::torn;
 use crate::random::Random;

@@ -75,7 +75,7 @@ fn encode(number: u64, batch: &Batch) -> Vec<u8> {
     put(&mut out, batch.changes.len() as u64);
     for (group, change) in &batch.changes {
         put(&mut out, *group);
-        put(&mut out, change.compact.map_or(u64::MAX, |index| index));
+        put(&mut out, change.compact.unwrap_or(u64::MAX));
         put_bytes(&mut out, &change.record);
         put(&mut out, change.entries.len() as u64);
         for entry in &change.entries {

@@ -3,7 +3,7 @@
 //! The rules of that API hold: indexes must be valid, a function has 20 free slots unless it asks for more, and a string
 //! lives only while Lua can reach it. Tables are read and written raw, so no call but `call` and `pcall` runs Lua code.
 
-use std::ffi::{c_char, c_int, c_void, CStr};
+use std::ffi::{CStr, c_char, c_int, c_void};
 use std::ptr::{null, null_mut};
 use std::{fmt, slice};
 
@@ -48,7 +48,7 @@ struct Frame {
 /// Declares functions of the API, each with a method that only passes its arguments on.
 macro_rules! methods {
     ($($method:ident = $function:ident($($name:ident: $type:ty),*) $(-> $result:ty)?;)*) => {
-        extern "C" { $(fn $function(lua: Lua, $($name: $type),*) $(-> $result)?;)* }
+        unsafe extern "C" { $(fn $function(lua: Lua, $($name: $type),*) $(-> $result)?;)* }
         impl Lua { $(
             #[inline(always)]
             pub fn $method(self, $($name: $type),*) $(-> $result)? { unsafe { $function(self, $($name),*) } }
@@ -88,7 +88,7 @@ methods! {
     integer_or = luaL_optinteger(argument: c_int, default: isize) -> isize;
 }
 
-extern "C" {
+unsafe extern "C" {
     fn lua_newstate(allocator: Allocator, data: *mut c_void) -> Lua;
     fn lua_type(lua: Lua, index: c_int) -> c_int;
     fn lua_typename(lua: Lua, kind: c_int) -> *const c_char;

@@ -1,13 +1,13 @@
 //! The library `cjson` 2.1.0, its settings and its encoder: https://kyne.au/~mark/software/lua-cjson-manual.html
 
-use std::ffi::{c_int, CStr};
+use std::ffi::{CStr, c_int};
 
-use super::api::{Function, Lua, Type, FIRST_UPVALUE};
-use super::buffer::{self, span, Buffer};
+use super::api::{FIRST_UPVALUE, Function, Lua, Type};
+use super::buffer::{self, Buffer, span};
 use super::host::work;
 use super::json_decode;
 
-extern "C" {
+unsafe extern "C" {
     fn luai_number_text(text: *mut u8, number: f64, digits: c_int) -> c_int;
 }
 

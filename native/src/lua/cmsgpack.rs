@@ -2,7 +2,7 @@
 
 use std::ffi::c_int;
 
-use rmp::{encode, Marker};
+use rmp::{Marker, encode};
 
 use super::api::{Function, Lua, Type};
 use super::buffer::{self, Buffer};

@@ -10,7 +10,7 @@ use std::ffi::c_int;
 
 use rmp::encode;
 
-use super::api::{Lua, Type, GLOBALS, REGISTRY};
+use super::api::{GLOBALS, Lua, REGISTRY, Type};
 use super::buffer::{self, Buffer};
 use super::redis::{self, refuse};
 use super::{globals, replies};

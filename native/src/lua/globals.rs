@@ -2,15 +2,15 @@
 //!
 //! A script can't load bytecode, change an environment, or make a userdata. So there are no finalizers either.
 
-use std::ffi::{c_int, CStr};
+use std::ffi::{CStr, c_int};
 
-use super::api::{Function, Lua, Type, ALL_RESULTS, GLOBALS};
+use super::api::{ALL_RESULTS, Function, GLOBALS, Lua, Type};
 use super::host::host;
 use super::{bit, buffer, cjson, cmsgpack, packing, redis};
 
 const REMOVED: [&str; 7] = ["dofile", "getfenv", "load", "loadfile", "newproxy", "print", "setfenv"];
 
-extern "C" {
+unsafe extern "C" {
     fn luaopen_base(lua: Lua) -> c_int;
     fn luaopen_math(lua: Lua) -> c_int;
     fn luaopen_string(lua: Lua) -> c_int;
@@ -122,11 +122,7 @@ extern "C" fn loadstring(lua: Lua) -> c_int {
     lua.without_collector(|| {
         is_compiled = lua.compile(text, CStr::from_bytes_until_nul(&terminated).unwrap_or_default());
     });
-    if is_compiled {
-        1
-    } else {
-        2
-    }
+    if is_compiled { 1 } else { 2 }
 }
 
 /// The options that tune or stop the collector do nothing: they would outlast the script.

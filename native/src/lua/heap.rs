@@ -30,59 +30,67 @@ impl Heap {
 
     /// As `lua_Alloc`. `block` is null, or has `old` bytes of this heap. After a failure, the heap may only be dropped.
     pub unsafe fn resize(&mut self, block: *mut u8, old: usize, new: usize) -> *mut u8 {
-        if old > SMALL_BYTES_MAX && new > SMALL_BYTES_MAX {
-            let moved = libc::realloc(block.cast(), new).cast::<u8>();
-            if !moved.is_null() {
-                self.blocks.remove(&(block as usize));
-                self.blocks.insert(moved as usize);
-                self.bytes = self.bytes - old + new;
+        unsafe {
+            if old > SMALL_BYTES_MAX && new > SMALL_BYTES_MAX {
+                let moved = libc::realloc(block.cast(), new).cast::<u8>();
+                if !moved.is_null() {
+                    self.blocks.remove(&(block as usize));
+                    self.blocks.insert(moved as usize);
+                    self.bytes = self.bytes - old + new;
+                }
+                return moved;
             }
-            return moved;
-        }
-        let moved = if new == 0 { null_mut() } else { self.allocate(new) };
-        if !block.is_null() {
-            if !moved.is_null() {
-                ptr::copy_nonoverlapping(block, moved, old.min(new));
+            let moved = if new == 0 { null_mut() } else { self.allocate(new) };
+            if !block.is_null() {
+                if !moved.is_null() {
+                    ptr::copy_nonoverlapping(block, moved, old.min(new));
+                }
+                self.release(block, old);
             }
-            self.release(block, old);
+            moved
         }
-        moved
     }
 
     unsafe fn allocate(&mut self, size: usize) -> *mut u8 {
-        if size > SMALL_BYTES_MAX {
-            return self.allocate_large(size);
+        unsafe {
+            if size > SMALL_BYTES_MAX {
+                return self.allocate_large(size);
+            }
+            let class = size.div_ceil(ALIGNMENT);
+            let (first, size) = (self.free[class], class * ALIGNMENT);
+            if !first.is_null() {
+                self.free[class] = first.cast::<*mut u8>().read();
+                return first;
+            }
+            if self.rest.1 < size {
+                self.rest = (self.allocate_large(CHUNK_BYTES), CHUNK_BYTES);
+            }
+            let (block, left) = self.rest;
+            self.rest = (block.wrapping_add(size), left - size);
+            block
         }
-        let class = size.div_ceil(ALIGNMENT);
-        let (first, size) = (self.free[class], class * ALIGNMENT);
-        if !first.is_null() {
-            self.free[class] = first.cast::<*mut u8>().read();
-            return first;
-        }
-        if self.rest.1 < size {
-            self.rest = (self.allocate_large(CHUNK_BYTES), CHUNK_BYTES);
-        }
-        let (block, left) = self.rest;
-        self.rest = (block.wrapping_add(size), left - size);
-        block
     }
 
     unsafe fn allocate_large(&mut self, size: usize) -> *mut u8 {
-        let block = libc::malloc(size).cast::<u8>();
-        self.blocks.insert(block as usize);
-        self.bytes += size + OVERHEAD_BYTES;
-        block
+        unsafe {
+            let block = libc::malloc(size).cast::<u8>();
+            self.blocks.insert(block as usize);
+            self.bytes += size + OVERHEAD_BYTES;
+            block
+        }
     }
 
     unsafe fn release(&mut self, block: *mut u8, size: usize) {
-        if size > SMALL_BYTES_MAX {
-            self.blocks.remove(&(block as usize));
-            self.bytes -= size + OVERHEAD_BYTES;
-            libc::free(block.cast());
-        } else {
-            let first = &mut self.free[size.div_ceil(ALIGNMENT)];
-            block.cast::<*mut u8>().write(*first);
-            *first = block;
+        unsafe {
+            if size > SMALL_BYTES_MAX {
+                self.blocks.remove(&(block as usize));
+                self.bytes -= size + OVERHEAD_BYTES;
+                libc::free(block.cast());
+            } else {
+                let first = &mut self.free[size.div_ceil(ALIGNMENT)];
+                block.cast::<*mut u8>().write(*first);
+                *first = block;
+            }
         }
     }
 }

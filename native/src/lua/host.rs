@@ -20,7 +20,7 @@ pub const STACK_BYTES: usize = 5 << 20;
 /// For patterns, replies, JSON and MessagePack.
 const RECURSION_BYTES: usize = 2 << 20;
 
-extern "C" {
+unsafe extern "C" {
     static mut luai_steps: i64;
     pub fn luai_copy(to: *mut u8, from: *const u8, size: usize) -> *mut u8;
 }
@@ -208,30 +208,32 @@ impl Host {
 
 /// The `lua_Alloc`. It never fails: without memory, the script is aborted.
 pub unsafe extern "C" fn allocate(_: *mut c_void, block: *mut u8, old: usize, new: usize) -> *mut u8 {
-    let host = host();
-    if new > old {
-        host.make_room(new - old);
+    unsafe {
+        let host = host();
+        if new > old {
+            host.make_room(new - old);
+        }
+        let moved = host.heap.borrow_mut().resize(block, old, new);
+        if moved.is_null() && new > 0 {
+            host.abort(Event::NoMemory);
+        }
+        work(15 + old / 8);
+        moved
     }
-    let moved = host.heap.borrow_mut().resize(block, old, new);
-    if moved.is_null() && new > 0 {
-        host.abort(Event::NoMemory);
-    }
-    work(15 + old / 8);
-    moved
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 extern "C" fn luai_pause() {
     host().suspend(Event::Paused);
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 extern "C" fn luai_is_deep() -> c_int {
     is_deep().into()
 }
 
 /// The size at which the collector begins its next cycle: twice what is alive, but at most a third of the way to the limit.
-#[no_mangle]
+#[unsafe(no_mangle)]
 extern "C" fn luai_threshold(live_bytes: usize) -> usize {
     live_bytes + live_bytes.min(host().limits.memory_bytes.saturating_sub(live_bytes) / 3)
 }

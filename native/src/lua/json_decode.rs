@@ -7,7 +7,7 @@ use super::api::Lua;
 use super::buffer::{self, span};
 use super::host::work;
 
-extern "C" {
+unsafe extern "C" {
     fn luai_strtod(text: *const u8, end: *mut *const u8) -> f64;
 }
 

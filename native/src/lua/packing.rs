@@ -144,11 +144,7 @@ extern "C" fn pack(lua: Lua) -> c_int {
 
 /// A size or position that a script has given. One that is negative or no number is beyond every string.
 fn size_of(number: f64) -> usize {
-    if number > -1.0 {
-        (number as usize).min(usize::MAX / 2)
-    } else {
-        usize::MAX / 2
-    }
+    if number > -1.0 { (number as usize).min(usize::MAX / 2) } else { usize::MAX / 2 }
 }
 
 extern "C" fn unpack(lua: Lua) -> c_int {

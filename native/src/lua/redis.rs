@@ -6,7 +6,7 @@ use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY};
 
 use super::api::{Lua, Type};
 use super::buffer::{self, span, until_nul};
-use super::host::{host, work, Answer, Event};
+use super::host::{Answer, Event, host, work};
 use super::replies;
 
 const WRONG_ARGUMENTS: &str = "wrong number or type of arguments";

@@ -2,11 +2,11 @@
 //! https://redis.io/docs/latest/develop/programmability/lua-api/#data-type-conversion
 
 use std::ffi::c_int;
-use std::str::{from_utf8, FromStr};
+use std::str::{FromStr, from_utf8};
 
 use super::api::{Lua, Type};
-use super::buffer::{self, span, until_nul, Buffer};
-use super::host::{host, work, Event};
+use super::buffer::{self, Buffer, span, until_nul};
+use super::host::{Event, host, work};
 use crate::resp::doubles::format_double;
 
 const CRLF: &[u8] = b"\r\n";

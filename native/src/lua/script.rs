@@ -5,9 +5,9 @@ use std::slice;
 
 use pyo3::ffi;
 
-use super::api::{Lua, Type, GLOBALS, REGISTRY};
+use super::api::{GLOBALS, Lua, REGISTRY, Type};
 use super::buffer::{self, span, until_nul};
-use super::host::{host, Event, Job};
+use super::host::{Event, Job, host};
 use super::{cjson, functions, globals, replies};
 
 /// The slots of `run`.

@@ -9,14 +9,14 @@ use std::collections::BTreeSet;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBytes, PyIterator, PyList, PyType};
-use raft::eraftpb::{Message, MessageType};
 use raft::StateRole;
+use raft::eraftpb::{Message, MessageType};
 
 use crate::errors::{Error, Result};
-use crate::raft::node::Node;
-use crate::raft::ready::{encode, Parts, Ready};
-use crate::raft::validate::decode;
 use crate::raft::Raft;
+use crate::raft::node::Node;
+use crate::raft::ready::{Parts, Ready, encode};
+use crate::raft::validate::decode;
 use crate::values::named_tuple;
 
 /// More messages than these wait only for a slow disk.

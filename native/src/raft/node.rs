@@ -18,11 +18,11 @@ use raft::eraftpb::{
 use raft::{GetEntriesContext, ProgressState, RawNode, ReadOnlyOption, SnapshotStatus, StateRole, Storage};
 
 use crate::errors::{Error, Result};
-use crate::log::logcore::{lock, SharedCore};
+use crate::log::logcore::{SharedCore, lock};
 use crate::raft::ready::Parts;
-use crate::raft::self_commit::{is_acceptance, is_old_news, SelfCommit};
+use crate::raft::self_commit::{SelfCommit, is_acceptance, is_old_news};
 use crate::raft::storage::{NodeStorage, Offer};
-use crate::raft::validate::{validate, Own, MESSAGE_BYTES_MAX};
+use crate::raft::validate::{MESSAGE_BYTES_MAX, Own, validate};
 use crate::random::Random;
 
 /// On their way to a peer that is far behind. The leader reads them in one turn, and serves nobody meanwhile.
@@ -320,11 +320,7 @@ impl Node {
     }
 
     pub fn require_leader(&self) -> Result<()> {
-        if self.is_leader() {
-            Ok(())
-        } else {
-            Err(Error::NotLeader(self.raw.raft.leader_id))
-        }
+        if self.is_leader() { Ok(()) } else { Err(Error::NotLeader(self.raw.raft.leader_id)) }
     }
 
     /// Applies a committed change and queues the new membership. One that recovery found applied is not applied again.

@@ -6,7 +6,7 @@ use raft::eraftpb::{ConfState, Entry, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 use crate::errors::Error;
-use crate::log::logcore::{lock, SharedCore};
+use crate::log::logcore::{SharedCore, lock};
 
 #[derive(Default)]
 pub struct Offer {

@@ -7,7 +7,7 @@
 use protobuf::wire_format::WireType;
 use raft::eraftpb::{ConfChangeV2, ConfState, Entry, EntryType, Message, MessageType, Snapshot};
 
-use crate::errors::{caught, Error, Result};
+use crate::errors::{Error, Result, caught};
 use crate::raft::storage::conf_state_fault;
 
 pub const MESSAGE_BYTES_MAX: usize = 288 << 20; // twice the largest entry, see OPERATION_BYTES_MAX in limits.py
@@ -69,11 +69,7 @@ fn bad(what: impl Into<String>) -> Error {
 }
 
 fn must(is_so: bool, what: &str) -> Result<()> {
-    if is_so {
-        Ok(())
-    } else {
-        Err(bad(what))
-    }
+    if is_so { Ok(()) } else { Err(bad(what)) }
 }
 
 pub fn validate(message: &Message, sender: u64, own: &Own) -> Result<()> {

@@ -5,7 +5,7 @@
 
 use pyo3::FromPyObject;
 
-use super::{number, CRLF};
+use super::{CRLF, number};
 
 /// `_Limits` in wire/redis/protocol.py.
 #[derive(FromPyObject)]

@@ -6,9 +6,9 @@ use pyo3::exceptions::{PyBufferError, PyTypeError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyInt, PyList, PyString, PyTuple, PyType};
 
-use super::doubles::format_double;
 use super::CRLF;
-use crate::payloads::{damaged, items, length_of, LENGTH_BYTES};
+use super::doubles::format_double;
+use crate::payloads::{LENGTH_BYTES, damaged, items, length_of};
 use crate::runs::KIND_XADD;
 use crate::values::Id;
 

@@ -5,7 +5,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyTuple, PyType};
 
 use super::framing::{Framer, Limits, Request, Stop};
-use super::templates::{list_of, publish, Parsed, Parts, Templates};
+use super::templates::{Parsed, Parts, Templates, list_of, publish};
 use crate::errors::caught;
 use crate::payloads::slices_of;
 use crate::values::named_tuple;
@@ -188,7 +188,7 @@ impl<'a, 'py> Batch<'a, 'py> {
                 return match &mode.wrapper {
                     Some(wrapper) => self.push(&named_tuple(wrapper.bind(py), (list_of(py, args)?, command))?),
                     None => self.push(&command),
-                }
+                };
             }
             Parsed::Publish(template) => template,
         };

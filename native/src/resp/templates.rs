@@ -15,8 +15,8 @@ use pyo3::types::{PyBytes, PyList, PySequence, PyTuple, PyType};
 
 use super::doubles::parse_score;
 use super::number;
-use crate::ids::{parse_id, Ids};
-use crate::payloads::{encode_fields, slices_of, LENGTH_BYTES};
+use crate::ids::{Ids, parse_id};
+use crate::payloads::{LENGTH_BYTES, encode_fields, slices_of};
 use crate::values::{message_id, named_tuple, range_end};
 
 type Value<'py> = Bound<'py, PyAny>;
@@ -254,7 +254,7 @@ fn is_new_id(args: &[&[u8]], at: usize) -> bool {
 }
 
 fn scored<'a>(args: &'a [&[u8]]) -> impl ExactSizeIterator<Item = (Option<f64>, &'a [u8])> {
-    args.chunks_exact(2).map(|pair| (parse_score(pair[0]), pair[1]))
+    args.as_chunks().0.iter().map(|[score, member]| (parse_score(score), *member))
 }
 
 fn are_distinct(keys: &[&[u8]]) -> bool {

@@ -4,10 +4,10 @@ use bytes::Bytes;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyTuple};
-use pyo3::{intern, PyTraverseError, PyVisit};
+use pyo3::{PyTraverseError, PyVisit, intern};
 
 use super::helper;
-use super::socket::{shared, Socket};
+use super::socket::{Socket, shared};
 
 /// The base class of an `Output` whose `write` only passes the bytes on to a socket, so that it need not be called.
 #[pyclass(subclass, module = "riverbus._native")]

@@ -15,7 +15,7 @@ use mio::{Events, Interest, Poll, Token, Waker};
 use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-use pyo3::{intern, PyTraverseError, PyVisit};
+use pyo3::{PyTraverseError, PyVisit, intern};
 
 use super::intake::Batch;
 use super::socket::Socket;

@@ -4,7 +4,7 @@
 
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::os::fd::{AsRawFd, RawFd};
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 use mio::event::Event;
@@ -13,10 +13,10 @@ use pyo3::exceptions::PyOSError;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyBytes, PyString};
-use pyo3::{intern, IntoPyObjectExt, PyTraverseError, PyVisit};
+use pyo3::{IntoPyObjectExt, PyTraverseError, PyVisit, intern};
 
 use super::certificates::TlsConfig;
-use super::intake::{feed, Intake, Reading};
+use super::intake::{Intake, Reading, feed};
 use super::poll::{Pass, Sockets};
 use super::proxy_header::{Fault, HeaderReader};
 use super::stream::Stream;

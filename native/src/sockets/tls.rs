@@ -11,7 +11,7 @@ use rustls::ServerConnection;
 
 use super::certificates::TlsConfig;
 use super::proxy_header::has_signature;
-use super::tls_sessions::{Failure, OpenSsl, Session, NOT_TLS};
+use super::tls_sessions::{Failure, NOT_TLS, OpenSsl, Session};
 use crate::errors::caught;
 
 /// Twice the longest hello that rustls reads. Real ones have 2 KiB.

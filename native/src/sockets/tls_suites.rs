@@ -7,7 +7,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use rustls::crypto::{ring, CipherSuiteCommon, CryptoProvider};
+use rustls::crypto::{CipherSuiteCommon, CryptoProvider, ring};
 use rustls::{SupportedCipherSuite, Tls12CipherSuite};
 
 pub static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {

@@ -167,8 +167,8 @@ fn tau(mut x: f64) -> f64 {
 fn estimate(registers: &Registers) -> i64 {
     const ALPHA: f64 = 0.5 / std::f64::consts::LN_2;
     let (mut histogram, m) = ([0_u32; 64], REGISTERS as f64);
-    for some in registers.chunks_exact(32) {
-        match some == [0; 32] {
+    for some in registers.as_chunks::<32>().0 {
+        match *some == [0; 32] {
             true => histogram[0] += 32, // most registers of a small set are empty
             false => some.iter().for_each(|rank| histogram[usize::from(*rank)] += 1),
         }

@@ -10,9 +10,9 @@
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use pyo3::{intern, PyTraverseError, PyVisit};
+use pyo3::{PyTraverseError, PyVisit, intern};
 
-use super::head::{refusal, Head, Refusal};
+use super::head::{Head, Refusal, refusal};
 use super::http::{Framer, Part};
 use super::input::Input;
 use super::request::{Request, Stage};

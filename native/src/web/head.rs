@@ -79,10 +79,10 @@ pub fn skip_trailers(data: &[u8]) -> Result<Option<usize>, Refusal> {
     let data = &data[..end.unwrap_or(data.len())];
     check_line_ends(data)?;
     let mut room = vec![httparse::EMPTY_HEADER; lines(data)];
-    if let Status::Complete((_, trailers)) = httparse::parse_headers(data, &mut room).map_err(invalid)? {
-        if joined(trailers).iter().any(|(name, _)| name == "content-length" || name == "transfer-encoding") {
-            return Err(invalid("a trailer has Content-Length or Transfer-Encoding"));
-        }
+    if let Status::Complete((_, trailers)) = httparse::parse_headers(data, &mut room).map_err(invalid)?
+        && joined(trailers).iter().any(|(name, _)| name == "content-length" || name == "transfer-encoding")
+    {
+        return Err(invalid("a trailer has Content-Length or Transfer-Encoding"));
     }
     Ok(end)
 }

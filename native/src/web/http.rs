@@ -4,7 +4,7 @@
 
 use httparse::Status;
 
-use super::head::{self, invalid, refusal, too_long, Head, Length, Refusal};
+use super::head::{self, Head, Length, Refusal, invalid, refusal, too_long};
 
 #[derive(Clone, Copy)]
 pub struct Limits {

@@ -1,14 +1,14 @@
 //! A request as Python sees it, from its head to the end of its response.
 
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyString, PyTuple};
 use pyo3::{PyTraverseError, PyVisit};
 
 use super::connection::HttpConnection;
-use super::head::{behind_scheme, Head};
+use super::head::{Head, behind_scheme};
 
 #[derive(Clone, Copy, PartialEq)]
 pub enum Stage {

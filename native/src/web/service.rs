@@ -1,15 +1,15 @@
 //! What the HTTP connections of one server share. Requests reach Python in batches, and responses leave it in batches.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::SystemTime;
 
 use httpdate::HttpDate;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyString, PyTuple};
-use pyo3::{intern, PyTraverseError, PyVisit};
+use pyo3::{PyTraverseError, PyVisit, intern};
 
 use super::connection::HttpConnection;
 use super::http::Limits;
@@ -165,7 +165,7 @@ fn push_line(bytes: &mut Vec<u8>, line: &str) -> PyResult<()> {
     for letter in line.chars() {
         match u8::try_from(letter) {
             Ok(b'\r' | b'\n' | 0) | Err(_) => {
-                return Err(PyValueError::new_err(format!("a header must be one line of Latin-1, got {line:?}")))
+                return Err(PyValueError::new_err(format!("a header must be one line of Latin-1, got {line:?}")));
             }
             Ok(byte) => bytes.push(byte),
         }

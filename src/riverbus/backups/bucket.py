@@ -64,7 +64,7 @@ class Bucket(Destination):
                             failures = 0
                             yield chunk
                     return
-                except (exceptions.BotoCoreError, HTTPError):
+                except exceptions.BotoCoreError, HTTPError:
                     failures += 1
                     if failures == limits.S3_ATTEMPTS:
                         raise

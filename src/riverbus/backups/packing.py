@@ -13,13 +13,13 @@ from __future__ import annotations
 import os
 import unicodedata
 from collections.abc import Iterable, Iterator
+from compression import zstd
 from contextlib import suppress
 from functools import partial
 from io import BytesIO
 from itertools import chain
 from typing import BinaryIO, cast
 
-import zstandard
 from nacl import bindings as sodium
 from nacl.exceptions import CryptoError
 from nacl.pwhash import argon2id
@@ -29,6 +29,7 @@ from riverbus.limits import KIB, MIB
 from riverbus.messages.credentials import trim_password
 
 _MAGIC = b"RBCRYPT1"
+_ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
 _MESSAGE_BYTES = 64 * KIB
 _ARGON_PASSES = 3
 _ARGON_BYTES = 64 * MIB
@@ -61,7 +62,7 @@ def chunks_of(file: Readable, size: int = MIB) -> Iterator[bytes]:
 
 def is_packed(head: bytes) -> bool:
     """True if a file that begins so is compressed or encrypted."""
-    return head.startswith((_MAGIC, zstandard.FRAME_HEADER))
+    return head.startswith((_MAGIC, _ZSTD_MAGIC))
 
 
 def packed(chunks: Iterable[bytes], passphrase: str) -> Iterator[bytes]:
@@ -81,7 +82,7 @@ def unpacked(chunks: Iterable[bytes], passphrase: str) -> Readable:
 
 
 def _compressed(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    compressor = zstandard.ZstdCompressor(write_checksum=True).compressobj()
+    compressor = zstd.ZstdCompressor(options={zstd.CompressionParameter.checksum_flag: 1})
     yield from map(compressor.compress, chunks)
     yield compressor.flush()
 
@@ -90,8 +91,10 @@ def _decompressed(chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Yields bounded chunks, whatever the ratio. It reads on behind the frame, so that decryption sees the end."""
     source = cast(BinaryIO, Joined(chunks))
     try:
-        yield from chunks_of(zstandard.ZstdDecompressor().stream_reader(source, read_across_frames=True))
-    except zstandard.ZstdError as error:
+        yield from chunks_of(zstd.ZstdFile(source))
+    except EOFError:
+        raise BadBackup("the backup is truncated: copy it again, or use another backup") from None
+    except zstd.ZstdError as error:
         raise BadBackup(f"the backup is damaged: {error}. Use another backup") from None
 
 

@@ -296,7 +296,7 @@ async def count_listened(connection: Connection, patterns: tuple[bytes, ...]) ->
     try:
         channels = await connection.call(encode_command(b"PUBSUB", b"CHANNELS"))
         count = await connection.call(encode_command(b"PUBSUB", b"NUMPAT"))
-    except (ConnectionLost, BusError):
+    except ConnectionLost, BusError:
         return 0
     return len(channels) + max(0, int(count) - len(patterns))
 

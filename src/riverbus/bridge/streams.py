@@ -416,7 +416,7 @@ class Streams:
                             for side, end in zip(SIDES, ends, strict=True)
                         )
                     )
-        except (TimeoutError, ConnectionLost, BusError):
+        except TimeoutError, ConnectionLost, BusError:
             self.refused.setdefault(key, UNFINISHED)
 
     # --- trimmed history, and groups ----------------------------------------------------------------------------------

@@ -138,7 +138,7 @@ class DevConsole(ConsoleServer):
         change = request.path_params["change"]
         try:
             name = (await request.json())["node"]
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             name = None
         node = next((node for node in self._nodes if str(node.id) == name), None)
         if node is None or change not in CHANGES:

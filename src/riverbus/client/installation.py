@@ -14,5 +14,5 @@ def remedy() -> str:
         return command
     return (
         "Riverbus was installed without its native module, which nodes need. "
-        f"To build it, put Rust 1.90+ (https://rustup.rs) in the PATH and install again. {command}"
+        f"To build it, put Rust 1.100+ (https://rustup.rs) in the PATH and install again. {command}"
     )

@@ -13,7 +13,7 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import cache
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeAlias, cast, overload
+from typing import Any, Generic, NamedTuple, TypeAlias, TypeForm, TypeVar, cast, overload
 
 import msgspec
 
@@ -32,15 +32,7 @@ from riverbus.messages import (
 )
 from riverbus.quoting import echoed, escape_record
 
-if TYPE_CHECKING:  # type checkers know this module without its being installed
-    from typing_extensions import TypeForm, TypeVar
-
-    Payload = TypeVar("Payload", default=bytes)
-else:
-    from typing import TypeVar
-
-    Payload = TypeVar("Payload")
-
+Payload = TypeVar("Payload", default=bytes)
 T = TypeVar("T")
 Name: TypeAlias = str | bytes
 Body: TypeAlias = str | bytes | bytearray | memoryview

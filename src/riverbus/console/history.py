@@ -136,7 +136,7 @@ def _has_at(message: Message, steps: list[str], value: str | None) -> bool:
             found = msgspec.json.decode(found) if isinstance(found, bytes | str) else found
             found = found[int(step)] if isinstance(found, list) else {**found}[step]
         return value is None or value in (found, msgspec.json.encode(found).decode())
-    except (LookupError, TypeError, ValueError, RecursionError, msgspec.MsgspecError):
+    except LookupError, TypeError, ValueError, RecursionError, msgspec.MsgspecError:
         return False
 
 

@@ -59,7 +59,7 @@ def _token_of(media: bytes, fields: list[bytes]) -> bytes:
         return next((values[name] for name in map(str.encode, _FIELDS) if name in values), b"")
     try:
         return _text_in(msgspec.json.decode(values[b"data"])).encode()
-    except (ValueError, msgspec.DecodeError, RecursionError):
+    except ValueError, msgspec.DecodeError, RecursionError:
         return values[b"data"]
 
 

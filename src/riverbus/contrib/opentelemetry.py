@@ -45,7 +45,7 @@ def origin_of(message: Message) -> trace.SpanContext | None:
     elif TRACEPARENT.encode() in message.payload and message.payload.startswith(b"{"):
         try:
             parent = _events.decode(message.payload).traceparent
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             return None  # it is no event
     found = trace.get_current_span(_W3C.extract({TRACEPARENT: parent or ""}, Context())).get_span_context()
     return found if found.is_valid else None

@@ -14,7 +14,6 @@ from __future__ import annotations
 import asyncio
 import hmac
 import inspect
-import sys
 import time
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Mapping
@@ -22,7 +21,6 @@ from functools import wraps
 from hashlib import sha256
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from ssl import SSLContext
-from types import FunctionType
 from typing import Any, Literal, TypeVar, cast, overload
 from urllib.parse import quote, urlencode, urlsplit
 
@@ -55,12 +53,7 @@ def _rejects_sync_bus(method: F) -> F:
             raise TypeError("bus must come from riverbus.connect(), got a sync bus: use SyncApp with that one")
         return method(self, bus, *arguments, **keywords)
 
-    if sys.version_info >= (3, 12):
-        inspect.markcoroutinefunction(checked)
-    else:
-        function = cast(FunctionType, checked)
-        function.__code__ = function.__code__.replace(co_flags=function.__code__.co_flags | inspect.CO_COROUTINE)
-    return cast(F, checked)
+    return cast(F, inspect.markcoroutinefunction(checked))
 
 
 class _BaseApp:

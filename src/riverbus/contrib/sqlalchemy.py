@@ -168,7 +168,7 @@ def _has_sqlite_begun(connection: Connection) -> bool:
 
 def _is_autocommit(connection: Connection) -> bool:
     dbapi: Any = connection.connection.dbapi_connection
-    if connection.dialect.name == "sqlite" and getattr(dbapi, "autocommit", None) is True:  # from Python 3.12 on
+    if connection.dialect.name == "sqlite" and getattr(dbapi, "autocommit", None) is True:
         return True
     return connection.dialect.detect_autocommit_setting(dbapi) and not _has_sqlite_begun(connection)
 

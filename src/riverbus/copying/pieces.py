@@ -46,7 +46,7 @@ class PieceReader:
         while self._count > 1:
             try:
                 return checked(await self._server.ask(Bounded([command(self._count)])))[0]
-            except (TooLarge, Refused):  # a server may refuse a reply for its size
+            except TooLarge, Refused:  # a server may refuse a reply for its size
                 self._count = max(1, self._count // _GROWTH)
                 self._careful_reads = _GROWTH
         return await self._server.call(*command(1))

@@ -76,7 +76,7 @@ class Derivation:
     def _new(self, hint: Any) -> Strategy:
         if isinstance(hint, NewType):
             return self.strategy(hint.__supertype__)
-        if type(hint).__name__ == "TypeAliasType":  # since Python 3.12
+        if isinstance(hint, typing.TypeAliasType):
             return self.strategy(hint.__value__)
         if isinstance(hint, TypeVar):
             raise self._underivable(hint, "a type variable: give its argument, as in Interface[int]")

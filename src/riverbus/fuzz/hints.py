@@ -58,7 +58,7 @@ def part_of(value: Any, path: Path) -> Any:
     for step in path:
         try:
             value = value[step] if isinstance(step, int) else getattr(value, step)
-        except (LookupError, AttributeError, TypeError):
+        except LookupError, AttributeError, TypeError:
             return None
     return value
 

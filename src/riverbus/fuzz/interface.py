@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import inspect
 import operator
-import sys
 import types
 import typing
+from annotationlib import Format
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass, replace
@@ -190,11 +190,7 @@ def is_union(hint: object) -> bool:
 
 def _annotated_names(cls: type) -> list[str]:
     """Lists the names that the class itself annotates, even if their types are not defined at run time."""
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        return list(inspect.get_annotations(cls, format=Format.FORWARDREF))
-    return list(inspect.get_annotations(cls))
+    return list(inspect.get_annotations(cls, format=Format.FORWARDREF))
 
 
 def _hints_of(subject: Any, name: str) -> dict[str, Any]:

@@ -106,7 +106,7 @@ class Search:
             runs()
         except _Differs:
             pass
-        except (BaseExceptionGroup, HypothesisException):
+        except BaseExceptionGroup, HypothesisException:
             # Flaky, for Hypothesis: it differs from run to run, or the shrinks were used up. The best one is kept.
             if self._best is None:
                 raise

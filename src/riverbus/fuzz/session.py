@@ -229,7 +229,7 @@ class Session:
                 return leaf
             try:
                 return copy.deepcopy(leaf)
-            except (TypeError, ValueError, AttributeError, RecursionError, copy.Error):
+            except TypeError, ValueError, AttributeError, RecursionError, copy.Error:
                 return leaf  # a handle: it has no copy
 
         return rebuilt(value, change)

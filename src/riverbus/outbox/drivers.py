@@ -187,7 +187,7 @@ def _split(dialect: Dialect, address: str) -> SplitResult:
 def _postgres_options(psycopg: Any, parts: SplitResult) -> dict[str, Any]:
     try:
         given = psycopg.conninfo.conninfo_to_dict(f"postgresql://{parts.netloc}{parts.path}?{parts.query}")
-    except (psycopg.Error, UnicodeError):  # the text quotes the URL
+    except psycopg.Error, UnicodeError:  # the text quotes the URL
         raise ValueError(f"{_MALFORMED}, and its parameters must be those of libpq") from None
     # A ClientCursor can send several statements with parameters in one request.
     fixed = {"autocommit": True, "prepare_threshold": None, "cursor_factory": psycopg.ClientCursor}

@@ -71,7 +71,7 @@ def allow_open_files(wanted: int) -> None:
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (tried, hard))
             soft = tried
-        except (OSError, ValueError):
+        except OSError, ValueError:
             most = tried - 1
         tried = (soft + most + 1) // 2
 

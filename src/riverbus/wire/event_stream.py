@@ -142,7 +142,7 @@ def read_start(since: str | None) -> Position | MessageId | int | None:
         return None
     try:
         return Position.read(since) if since.startswith(ITEM) else read_since(since)
-    except (CommandError, ValueError):
+    except CommandError, ValueError:
         raise BadRequest(Cause.PARAMETER_INVALID(name="since or Last-Event-ID", rule=_STARTS, got=since)) from None
 
 

@@ -167,7 +167,7 @@ class World:
                 self.proposed_index = max(self.proposed_index, index)
             elif step is not None:
                 leader.raft.transfer(step.peer)
-        except (NotLeader, ProposalDropped):
+        except NotLeader, ProposalDropped:
             pass
 
     def disturb(self) -> None:

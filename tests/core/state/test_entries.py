@@ -88,7 +88,7 @@ def test_a_changed_byte_is_an_error_of_ours_or_a_valid_entry(at: int, byte: int)
     data[at % len(data)] = byte
     try:
         entry = decode_entry(bytes(data))
-    except (DamagedEntry, UnknownEntry):
+    except DamagedEntry, UnknownEntry:
         return
     for batch in entry.batches:
         for op in batch.ops:

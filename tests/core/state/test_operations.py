@@ -101,7 +101,7 @@ def test_no_cut_or_changed_byte_does_more_than_raise(command: NamedTuple) -> Non
             changed[at] ^= bit
             try:
                 decode_command(code, bytes(changed))
-            except (DamagedEntry, UnknownEntry):
+            except DamagedEntry, UnknownEntry:
                 pass
 
 
@@ -185,7 +185,7 @@ def test_any_bytes_are_a_command_or_an_error(code: int, fields: bytes, depth: in
             ).commands
         else:
             command = decode_command(code, fields)
-    except (DamagedEntry, UnknownEntry):
+    except DamagedEntry, UnknownEntry:
         return
     assert isinstance(command, codes.TYPES[code])
 

@@ -177,7 +177,7 @@ async def eventually(ask: Any) -> Any:
     while True:
         try:
             return await ask()
-        except (NoPermissionError, AuthenticationError):
+        except NoPermissionError, AuthenticationError:
             assert asyncio.get_running_loop().time() < ends_at
 
 

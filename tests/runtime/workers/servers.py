@@ -37,7 +37,7 @@ def is_alive(process: int) -> bool:
         os.kill(process, 0)
         stat = Path(f"/proc/{process}/stat")
         return not stat.exists() or stat.read_text().rpartition(")")[2].split()[0] != "Z"
-    except (ProcessLookupError, FileNotFoundError):
+    except ProcessLookupError, FileNotFoundError:
         return False
 
 

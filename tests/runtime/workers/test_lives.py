@@ -26,7 +26,7 @@ pytestmark = pytest.mark.full
 def answers(client: Client) -> bool:
     try:
         return client("PING") == "PONG"
-    except (OSError, Refused):
+    except OSError, Refused:
         return False
 
 

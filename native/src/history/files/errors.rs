@@ -6,7 +6,7 @@ use std::path::Path;
 
 use pyo3::prelude::*;
 
-use crate::errors::{os_error, HistoryDamaged};
+use crate::errors::{HistoryDamaged, os_error};
 
 pub fn damaged(path: &Path, reason: impl Display) -> PyErr {
     HistoryDamaged::new_err(format!("cannot read {}: {reason}", path.display()))

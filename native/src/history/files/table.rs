@@ -18,8 +18,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use lsm_tree::config::BloomConstructionPolicy::BitsPerKey;
-use lsm_tree::table::filter::standard_bloom::Builder as Bloom;
 use lsm_tree::table::Writer;
+use lsm_tree::table::filter::standard_bloom::Builder as Bloom;
 use lsm_tree::{Cache, Checksum, CompressionType, DescriptorTable, InternalValue, SeqNo, Slice, ValueType};
 use pyo3::prelude::*;
 

@@ -200,7 +200,7 @@ class RenewalLine:
             self.is_refused = True
             self.close()
             await asyncio.sleep(self._period_s)
-        except (BusError, ConnectionLost, OSError):
+        except BusError, ConnectionLost, OSError:
             self.close()
             self._patience_s = min(2 * self._patience_s, _PATIENCE_S_MAX)  # the nodes may only be far away
             await self._backoff.wait()

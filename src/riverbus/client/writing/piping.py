@@ -48,7 +48,7 @@ async def _feed_async(model: AsyncIterable[Any], append: Append) -> None:
     try:
         while (message := await anext(messages, _END)) is not _END:
             await append(message)
-    except (Exception, asyncio.CancelledError):
+    except Exception, asyncio.CancelledError:
         cancel_agent_runs(messages)
         if isinstance(messages, AsyncGenerator):
             await cancel_generator(messages)

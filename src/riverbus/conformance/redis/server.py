@@ -370,7 +370,7 @@ class Check(NamedTuple):
             return otherwise, str(differs)
         except Unchecked as unchecked:
             return Verdict.NOT_CHECKED, str(unchecked)
-        except (ValueError, TypeError, LookupError, AttributeError):  # it was taken apart
+        except ValueError, TypeError, LookupError, AttributeError:  # it was taken apart
             return otherwise, f"an answer of another form: {server.heard}"
         except OSError as error:
             return otherwise, "no answer in time" if isinstance(error, TimeoutError) else str(error)

@@ -90,7 +90,7 @@ class Answering:
             self._turn = self._turn | {"question": await read_whole(self._view.streams, self._turn["question"])}
             failure = await self._make_attempts() if is_new or await self._admit_job() else None
             return await self._conclude(failure)
-        except (StreamTaken, StreamGone, LogGone):
+        except StreamTaken, StreamGone, LogGone:
             return None
         finally:
             renewing.cancel()
@@ -130,7 +130,7 @@ class Answering:
                     if writer.end is None:
                         await self._attempt(writer, is_last=not attempts_left)
                 break
-            except (StreamTaken, StreamGone, LogGone):
+            except StreamTaken, StreamGone, LogGone:
                 raise
             except Exception as error:  # noqa: BLE001 - it is logged or returned
                 if self._is_given_up or not attempts_left:

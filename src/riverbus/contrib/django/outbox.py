@@ -134,7 +134,7 @@ def _is_test_case(using: str) -> bool:
         transaction.get_rollback(using)  # raises outside an atomic block
         with transaction.atomic(using, savepoint=False, durable=True):
             return True
-    except (transaction.TransactionManagementError, RuntimeError):
+    except transaction.TransactionManagementError, RuntimeError:
         return False
 
 

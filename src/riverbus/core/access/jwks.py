@@ -55,7 +55,7 @@ class KeySet:
         """Reads a JWKS. Raises ValueError, which quotes nothing of it."""
         try:
             listed = msgspec.json.decode(document, type=_Jwks).keys
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             raise ValueError('it is not a JWKS: tokens.jwks must lead to a JSON object with a list "keys"') from None
         self.keys: dict[str, ProviderKey] = {}  # by text
         for members in listed:

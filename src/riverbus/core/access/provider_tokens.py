@@ -42,7 +42,7 @@ def verify(provider: Provider, keys: KeySet, token: str) -> Verified | UnknownKe
         head, payload, signature = (urlsafe_b64decode(part + "==") for part in token.split("."))
         header = decode_json(_objects, head)
         claims = decode_json(_objects, payload)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return Cause.TOKEN_MALFORMED(rule="its header and claims must be JSON objects")
     if fault := _header_fault(header, provider.rules.algorithms):
         return fault

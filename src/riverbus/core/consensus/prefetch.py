@@ -184,7 +184,7 @@ class Prefetcher:
         if (known := self._decoded.get(index)) is None or known.data != data:
             try:
                 entry = decode_entry(data)
-            except (DamagedEntry, UnknownEntry):
+            except DamagedEntry, UnknownEntry:
                 return None  # it is Raft's own, or stops the node if it is committed
             reads = [read.command for read in own_reads(self._machine.keyspace, entry.batches)]
             uses = uses_of(reads + [op for batch in entry.batches for op in batch.ops])

@@ -135,7 +135,7 @@ class KeyRead(Read):
                     reply = LOCAL_READS[type(command)](space, command, now_ms)
                     if type(reply) is GeneratorType:
                         reply = _if_short(reply, queue)
-                except (NotYet, OSError):
+                except NotYet, OSError:
                     pass
                 else:
                     if type(reply) not in _NEED_PIPELINE and (size := read.answer(reply, CHUNK_BYTES, now, latencies)):

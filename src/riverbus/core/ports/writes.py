@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from itertools import accumulate, compress, repeat
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeAlias, TypeVar, cast
+from typing import Any, Generic, Protocol, TypeAlias, TypeVar, cast
 
 import msgspec
 
@@ -61,12 +61,7 @@ class Client(Protocol):
         """Returns an error if the user has lost the permission for a command since it was submitted, or else None."""
 
 
-if TYPE_CHECKING:  # code that only passes a write on omits the parameter. Python 3.11 has no defaults for those
-    import typing_extensions
-
-    Slot = typing_extensions.TypeVar("Slot", default=Any)
-else:
-    Slot = TypeVar("Slot")
+Slot = TypeVar("Slot", default=Any)  # code that only passes a write on omits the parameter
 
 
 class Write(msgspec.Struct, Generic[Slot], eq=False):

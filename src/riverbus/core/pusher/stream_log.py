@@ -104,7 +104,7 @@ def _state_of(registry: Registry, key: bytes) -> _Details:
     try:
         page: Any = without_blocking(registry.reads.volume, partial(query, ReadStream(key, NOW)))
         length: Any = without_blocking(registry.reads.volume, partial(query, XLen(key)))
-    except (NotYet, OSError):
+    except NotYet, OSError:
         return {}
     if (facts := page.facts) is None:
         return {}

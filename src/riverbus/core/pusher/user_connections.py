@@ -164,7 +164,7 @@ def user_named_in(channel_data: str | None) -> str | None:
         return None
     try:
         user = str(decode_json(_named, channel_data).user_id)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return user if 0 < len(user) <= limits.WEB_USER_LENGTH_MAX else None
 

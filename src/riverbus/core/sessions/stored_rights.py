@@ -99,7 +99,7 @@ def _peek(registry: CheckingProcess, name: bytes, reach: Reach) -> bool | None:
     assert registry.replicas is not None
     try:
         return without_blocking(registry.reads.volume, partial(registry.replicas.is_mixed, name, reach))
-    except (NotYet, OSError):
+    except NotYet, OSError:
         return None
 
 

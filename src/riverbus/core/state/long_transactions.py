@@ -44,7 +44,7 @@ def decode(command: LongTransaction) -> Lookups[list[Transaction]]:
         yield NO_LOOKUPS
         try:
             parts.append(decode_transaction(data))
-        except (DamagedEntry, UnknownEntry, ValueError, RecursionError):
+        except DamagedEntry, UnknownEntry, ValueError, RecursionError:
             return []
     return parts
 

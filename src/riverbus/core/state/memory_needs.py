@@ -90,7 +90,7 @@ def _will_abort(space: Keyspace, transaction: Transaction) -> bool:
         return False
     try:
         return without_blocking(space.store.volume, partial(has_conflict, space, transaction))
-    except (NotYet, OSError):
+    except NotYet, OSError:
         return False
 
 

@@ -66,7 +66,7 @@ class LocalSource:
         before, volume.may_block = volume.may_block, False
         try:
             return backend.query(backend.shard_of(query.key), query)
-        except (NotYet, OSError):
+        except NotYet, OSError:
             return None
         finally:
             volume.may_block = before

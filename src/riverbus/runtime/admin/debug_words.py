@@ -254,7 +254,7 @@ def _readable(text: str) -> object:
         return text
     try:
         value = msgspec.json.decode(text)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return text
     return text if text.count("[") + text.count("{") > _DEPTH_MAX and _is_deep(text) else value
 

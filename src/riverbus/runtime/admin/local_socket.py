@@ -31,7 +31,7 @@ def connect_in(data: Path, timeout_s: float | None) -> socket.socket:
     try:
         with named_in(data) as name:
             made.connect(name)
-    except (FileNotFoundError, ConnectionRefusedError):
+    except FileNotFoundError, ConnectionRefusedError:
         made.close()
         problem = "no node runs with this data directory: name another one with --data, or nodes with --admin"
         raise OSError(problem) from None

@@ -78,7 +78,7 @@ def changed(stored: Mapping[str, Any], changes: Mapping[str, Any]) -> bytes:
     try:
         settings = msgspec.json.encode(fields | stated, order="sorted")
         for_gateways = msgspec.msgpack.encode(read_app(settings))
-    except (OverflowError, UnicodeError):
+    except OverflowError, UnicodeError:
         raise BadSettings("numbers in the settings must fit in 64 bits, and texts must be valid Unicode") from None
     problems = list(_problems(section))
     size = max(len(settings), len(for_gateways))

@@ -52,7 +52,7 @@ def _table(value: object) -> object:
     if isinstance(value, str):
         try:
             value = json.loads(value)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             raise ValueError("must be a table, or a JSON object, got text that is not JSON") from None
     return {name: each for name, each in value.items() if each is not None} if isinstance(value, dict) else value
 

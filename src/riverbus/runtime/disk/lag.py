@@ -35,7 +35,7 @@ def read_lag_check(data: Path) -> LagCheck | None:
     """Returns the last check that was noted in a directory, if it can be read."""
     try:
         return msgspec.json.decode((data / LAG_NAME).read_bytes(), type=LagCheck)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

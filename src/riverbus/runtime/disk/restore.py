@@ -95,7 +95,7 @@ def read_guards(data: Path, level: int) -> tuple[str, ...] | None:
             return msgspec.json.decode((data / GUARDS_NAME).read_bytes(), type=tuple[str, ...])
         if (legacy := read_legacy(data)) is not None:
             return legacy.guards
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return () if level >= KNOWN_GUARDS else None
 

@@ -178,7 +178,7 @@ def _go_on(machine: StateMachine, log: _Log, last: int, scratch: Scratch, aside:
             if machine.keyspace.store.resident_bytes > flush_above:
                 _flush(machine)
                 flush_above = machine.keyspace.store.resident_bytes + SALVAGE_RESIDENT_BYTES  # pinned channels stay
-        except (DamagedEntry, UnknownEntry):
+        except DamagedEntry, UnknownEntry:
             first_lost, sure_ms = first_lost or index, None
     if first_lost is not None:
         yield 0, _gap(first_lost, last, machine.time_ms, None)

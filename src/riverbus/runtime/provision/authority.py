@@ -38,7 +38,7 @@ def read_key(path: Path) -> Key:
     """Reads a private elliptic curve key from a PEM file. Raises OSError and ValueError."""
     try:
         key = serialization.load_pem_private_key(read_text(path).encode(), password=None)
-    except (TypeError, ValueError):  # TypeError: it has a passphrase
+    except TypeError, ValueError:  # TypeError: it has a passphrase
         key = None
     if not isinstance(key, Key):
         raise ValueError(

@@ -174,7 +174,7 @@ class Dealer:
         try:
             while len(accepted) < limits.HTTP_ACCEPTS:
                 accepted.append(self._listening.accept()[0])
-        except (BlockingIOError, ConnectionAbortedError):
+        except BlockingIOError, ConnectionAbortedError:
             pass
         except OSError:  # no files or no memory: the next tick tries again
             is_short = True

@@ -156,7 +156,7 @@ def read_event(payload: bytes) -> tuple[Event, str]:
             data = bytes(event.data)
             if not event.event.startswith(RESERVED_EVENTS):
                 return event, _texts.decode(data) if data.startswith(b'"') else data.decode()
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             pass
     try:
         return _MESSAGE, payload.decode()

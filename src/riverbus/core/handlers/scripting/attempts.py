@@ -127,7 +127,7 @@ class Attempt(ScriptCaller):
             self._follow_session()
             try:
                 self.replies.append((yield from self._run_command(command)))
-            except (ScriptAborted, OSError):
+            except ScriptAborted, OSError:
                 raise
             except Exception as error:
                 if self._is_outside_draft:

@@ -81,7 +81,7 @@ def run_on_draft(
                 cost = without_blocking(caller.draft.store.volume, step)
             except StopIteration as end:
                 return Drafted(caller.draft, end.value)
-            except (SentBack, UndoFailed, NotYet, OSError):  # between two sequences
+            except SentBack, UndoFailed, NotYet, OSError:  # between two sequences
                 return None
             except Exception as error:  # noqa: BLE001 - it is of no single step, so all are sent back
                 registry.scripting.on_draft_error("sequence", error)

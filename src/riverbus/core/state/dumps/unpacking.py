@@ -43,7 +43,7 @@ def unpack(command: RestoreKey, bytes_max: int) -> Task[Unpacked | None]:
         return Unpacked(WRONG_CHECKSUM)
     except Unsupported as reason:
         return Unpacked(ErrorReply(f"ERR Riverbus cannot restore this value: {reason}"))
-    except (Damaged, ValidationError):
+    except Damaged, ValidationError:
         return Unpacked(BAD_DATA_FORMAT)
 
 
