@@ -20,6 +20,7 @@ jobs:
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with: {persist-credentials: false, fetch-depth: 0}  # `make upgrade` builds an earlier commit
+      - uses: ./.github/actions/toolchains
       # As root, it installs the system's packages that the tests need.
       - run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/run ${{ inputs.all && 'all' || '' }}
 
@@ -29,6 +30,7 @@ jobs:
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with: {persist-credentials: false}
+      - uses: ./.github/actions/toolchains
       - run: .ci/prepare-macos
         env:
           GH_TOKEN: ${{ github.token }}

@@ -105,7 +105,7 @@ def test_what_does_not_read_back_is_not_kept_and_expires_nothing(settings, monke
     monkeypatch.setattr(
         Folder, "write", lambda self, backup, chunks, _: write(self, backup, [b"".join(chunks)[:-1]], 0)
     )
-    with pytest.raises(BadBackup, match="damaged"):
+    with pytest.raises(BadBackup, match="truncated"):
         put(settings, day=2)
     assert days(settings) == [0]
 

@@ -17,6 +17,7 @@ from riverbus.cli.admin_client import ask
 from riverbus.cli.main import app
 from riverbus.limits import SHARDS_DEFAULT
 from riverbus.runtime.config.units import Address, parse_address
+from tests.kit import launcher
 from tests.kit.deadlines import deadline
 from tests.kit.polling import wait_readable
 from tests.kit.ports import free_port_range
@@ -137,7 +138,7 @@ def test_no_node_outlives_a_dev_that_is_killed(tmp_path: Path) -> None:
     with dev(tmp_path, nodes=2) as (_, _, lines, process):
         pids = [int(number) for line in lines for number in re.findall(r"process (\d+)", line)]
         assert len(pids) == 2
-        watched = [os.pidfd_open(pid) for pid in pids]
+        watched = [launcher.pidfd_open(pid) for pid in pids]
         process.kill()
         for descriptor in watched:
             with os.fdopen(descriptor) as file:

@@ -15,12 +15,12 @@ from tests.browser.test_retried_jobs import NEXT, NODE, run, started
 from tests.docs.guides import block
 from tests.js.test_package import CONFIG, INSTALLED, SECRET
 from tests.kit.cluster import running
-from tests.kit.js import CHAT, CHAT_MODULES, NODE, link_modules
+from tests.kit.js import CHAT, CHAT_MODULES, link_modules
 from tests.kit.ports import free_ports
 from tests.kit.proxies import is_listening
 from tests.kit.waiting import until
 
-pytestmark = [pytest.mark.needs(NODE, CHAT_MODULES, NEXT[1], INSTALLED, CHROMIUM), pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.needs("node", CHAT_MODULES, NEXT[1], INSTALLED, CHROMIUM), pytest.mark.timeout(600)]
 
 APP = """
 import { existsSync, readFileSync, renameSync, writeFileSync } from "node:fs";
@@ -124,10 +124,10 @@ async def test_the_guide_builds_without_a_cast_and_works(project, tmp_path):
     async with running(tmp_path, count=1, config=CONFIG) as cluster:
         bus = {"6001": cluster.nodes[0].http_port, "app-secret": SECRET}
         write_files(project, bus | {"MODEL_PORT": model_port, "ROOT": NODE.parent})
-        await run(project, NODE, NEXT[1], "build")
+        await run(project, *NEXT, "build")
         async with (
-            started(project, NODE, "provider.mjs"),
-            started(project, NODE, NEXT[1], "start", "--hostname", "127.0.0.1", "--port", port),
+            started(project, "node", "provider.mjs"),
+            started(project, *NEXT, "start", "--hostname", "127.0.0.1", "--port", port),
             chromium(tmp_path / "profile") as browser,
             httpx2.AsyncClient(base_url=url, timeout=60) as site,
         ):

@@ -27,11 +27,12 @@ from riverbus import system
 
 PROGRAM = (sys.executable, "-m", "riverbus.cli")
 ROOT = Path(__file__).parents[2]
-CAN_FORK = hasattr(os, "pidfd_open")  # Linux, but not the Python of conda-forge
+CAN_FORK = sys.platform == "linux"
 OPTIONS_OF_A_FORK = {"stdin", "stdout", "stderr", "env", "cwd", "text", "encoding", "errors", "bufsize"}
 READ_AT_START = ("PYTHON", "LANG", "LC_", "TZ", "MALLOC_", "_RIVERBUS_")  # prefixes of variables
 ARGUMENTS_LENGTH_MAX = 16_000  # a request is one datagram
 PR_SET_CHILD_SUBREAPER = 36
+SYS_PIDFD_OPEN = 434  # on every architecture
 
 die_with_parent = system.parent_death_hook()
 _launchers = {}  # by the content of the library that they preload; each test compiles a copy
@@ -166,10 +167,18 @@ class _AsyncFork:
         return stdout, stderr
 
 
+def pidfd_open(pid):
+    """Does what os.pidfd_open does, which Pythons built for an old glibc lack."""
+    descriptor = ctypes.CDLL(None, use_errno=True).syscall(SYS_PIDFD_OPEN, pid, 0)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return descriptor
+
+
 async def _wait_for_end(pid):
     loop = asyncio.get_running_loop()
     ended = asyncio.Event()
-    descriptor = os.pidfd_open(pid)
+    descriptor = pidfd_open(pid)
     loop.add_reader(descriptor, ended.set)
     try:
         await ended.wait()

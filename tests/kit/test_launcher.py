@@ -26,7 +26,7 @@ def test_a_fork_prints_and_ends_as_a_fresh_interpreter(tmp_path, words):
     assert vars(forked) == vars(fresh)
 
 
-@pytest.mark.skipif(not launcher.CAN_FORK, reason="this Python has no pidfd_open, so all its nodes are fresh")
+@pytest.mark.skipif(not launcher.CAN_FORK, reason="only Linux lets a process adopt another")
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 0), (signal.SIGKILL, -signal.SIGKILL)])
 async def test_a_node_is_a_fork_and_our_child_and_gets_signals(tmp_path, number, code):
     async with running(tmp_path, count=1) as cluster:

@@ -11,8 +11,8 @@ PEERS := .venv-peers
 PYTHONS := .venv-pythons
 MAMBA ?= $(shell command -v micromamba || command -v mamba || command -v conda)
 
-# Prefer the distribution's Python if it is new enough, can create environments, and has the library that `cargo test`
-# links. It is built with profile-guided optimization. Without that, as with pyenv, a publish takes 1.3 times as long.
+# Prefer the distribution's Python if it is new enough and can create environments. It is built with profile-guided
+# optimization. Without that, as with pyenv, a publish takes 1.3 times as long.
 SYSTEM_PYTHON := /usr/bin/python3
 PYTHON ?= $(or $(shell $(SYSTEM_PYTHON) tools/usable_python.py 2>/dev/null),python3)
 NATIVE := native/Cargo.toml native/Cargo.lock native/build.rs $(shell find native/lua native/src -type f ! -name '.*')

@@ -6,8 +6,10 @@ ORDER = $(addprefix --slowest-first=,$(wildcard tests/durations/$@.csv))
 TIER_FLAGS = -n $(TEST_JOBS) --dist loadfile --no-loadscope-reorder $(ORDER) --file-durations=build/durations/$@.csv $(PYTEST_FLAGS)
 TIER = $(PYTEST) $(TIER_FLAGS)
 # Tests and lints of the crate reuse the dependencies of the quick build. The crate itself gets Rust's checks at run time.
-# On Apple silicon, that build has left a protoc.
-CARGO = MAKEFLAGS= $(addprefix PROTOC=$(CURDIR)/,$(wildcard $(BIN)/protoc)) PYO3_PYTHON=$(CURDIR)/$(BIN)/python CFLAGS="$(QUICK_CFLAGS)" cargo
+# On Apple silicon, that build has left a protoc. The tests link libpython, and take the system's if ours is missing.
+OUR_PYTHON := $(CURDIR)/$(BIN)/python
+LINKED_PYTHON = $(firstword $(foreach python,$(OUR_PYTHON) $(SYSTEM_PYTHON),$(shell $(python) tools/linkable_python.py 2>/dev/null)) $(OUR_PYTHON))
+CARGO = MAKEFLAGS= $(addprefix PROTOC=$(CURDIR)/,$(wildcard $(BIN)/protoc)) PYO3_PYTHON=$(LINKED_PYTHON) CFLAGS="$(QUICK_CFLAGS)" cargo
 CARGO_FLAGS = --manifest-path native/Cargo.toml --locked --quiet --profile quick \
 	$(addprefix --config profile.quick.package.riverbus-native.,opt-level=0 debug-assertions=true overflow-checks=true)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 from random import Random
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from riverbus.sim.cluster import SimCluster
 from riverbus.sim.order_checker import CounterAccess, CounterStep
@@ -29,7 +29,7 @@ class CounterRequest(NamedTuple):
         """Returns what the reply to the last command shows. Errors show nothing."""
         if isinstance(reply, Exception):
             return ()
-        values = reply if isinstance(reply, list) else [reply]
+        values: list[Any] = reply if isinstance(reply, list) else [reply]
         shown = zip(self.uses, values, strict=True)
         return tuple(CounterAccess(*use, int(value or 0)) for use, value in shown if not isinstance(value, Exception))
 

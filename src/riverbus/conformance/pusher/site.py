@@ -176,4 +176,5 @@ def in_words(message: dict[str, Any]) -> str:
     if event == "subscription_error":
         return f"{event} {data.get('type')} {data.get('status')}"
     more = f" user_id {message['user_id']!r}" if "user_id" in message else ""
-    return event + (f" {json.dumps(data)}" if data else "") + more
+    shown = f" {json.dumps(data)}" if data else ""
+    return f"{event}{shown}{more}"

@@ -82,7 +82,7 @@ def is_stub(message: Any) -> bool:
 
 
 def digests_in(entry: Json) -> list[str]:
-    messages = [entry.get(_message_field(entry)), *entry.get("earlier", ())]
+    messages: list[Any] = [entry.get(_message_field(entry)), *entry.get("earlier", ())]
     return [message["stored"] for message in messages if is_stub(message)]
 
 

@@ -76,7 +76,7 @@ def _message_of(turn: Json, chunks: Iterable[Any]) -> Json:
             case {"type": "start", "messageId": str(message_id)} if lacks_id:
                 chosen = {"id": message_id}
                 lacks_id = False
-    message = builder.message | chosen
+    message: Json = builder.message | chosen
     while message["parts"][-1:] == [{"type": "step-start"}]:  # the AI SDK shows a step once it has a part
         message["parts"].pop()
     return message

@@ -32,6 +32,8 @@ from riverbus.messages.peer import PeerMessage
 class ReplyEncoder(Protocol):
     """Encodes replies and delivered messages for one protocol. wire/redis/encoders.py provides RESP2 and RESP3."""
 
+    def __hash__(self) -> int: ...
+
     @property
     def key(self) -> str:
         """Identifies the protocol. Sessions with the same key share one encoded copy of each delivery."""

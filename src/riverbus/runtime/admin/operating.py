@@ -195,7 +195,7 @@ def _first(answers: list[dict[str, object]], _: Mapping[str, str]) -> dict[str, 
 
 
 async def _publish(node: AdminNode, given: Given) -> object:
-    texts = [given.get("channel"), given.get("text"), given.get("key", "")]
+    texts: list[Any] = [given.get("channel"), given.get("text"), given.get("key", "")]
     if not all(isinstance(text, str) for text in texts) or not texts[0]:
         raise Refusal(
             "channel, text and the optional key must be strings, and channel not empty, as in "

@@ -93,7 +93,7 @@ def shown(section: AppSection) -> Fields:
     """All fields but the secrets, in a form that `changed` takes."""
     app = section.app()
     prefixes = {"prefix": app.prefix.decode(), "stream_prefix": app.stream_prefix.decode()}
-    fields = _written(section, is_stored=False) | prefixes
+    fields: Fields = _written(section, is_stored=False) | prefixes
     masks = Counter(each["url"] for each in fields["webhooks"])
     for each, webhook in zip(fields["webhooks"], section.webhooks, strict=True):
         if masks[each["url"]] > 1 and _is_masked(each["url"]):

@@ -224,7 +224,7 @@ def _shared_settings(layout: Layout, credentials: Mapping[str, str], proxies: Se
 
 def _with_inherited(settings: Settings, inherited: Inherited) -> Settings:
     """Adds an old node's settings. Its app replaces the generated app."""
-    kept = settings | {"app": [inherited.app]}
+    kept: Settings = settings | {"app": [inherited.app]}
     return kept | {name: kept.get(name, {}) | section for name, section in inherited.sections.items()}
 
 
