@@ -2,24 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
 from typing import cast
 
 from benchmarks import labels
 from benchmarks.harness import Row
-from benchmarks.tables import table
+from benchmarks.tables import number, rounded, table
 
-_SURVIVAL = """\
-**What survives a failure** on a site with 1,000 visitors and 500 events per second. Each cell shows how many times a
-subscriber never received an acknowledged event, out of the deliveries that were due, and the longest pause in delivery.
-A loss is *reported* if the server told the subscriber about the gap. A *false presence departure* is a member who
-appeared to leave, but had stayed. Riverbus and Sockudo hide a short reconnect with a grace period, while Centrifugo has
-no grace period and announces every closed connection."""
-_SILENCE = """\
-**What survives a silent failure**, in which no connection is closed. The load is the same, and every system runs behind
-the same HAProxy configuration."""
-SUMMARIES = {"failures": _SURVIVAL, "silent_failures": _SILENCE}  # by benchmark
+BENCHMARKS = ("failures", "silent_failures")
+HEADLINES = (  # the scenarios that the README shows
+    "A server is killed",
+    "The leader or Redis primary is killed",
+    "A server freezes",
+    "The leader or Redis primary freezes",
+)
 _SECTION = """\
 Each column is one run of the busy site's load with one failure. The [method](failures.md) defines the counts."""
 _COUNTS = {
@@ -39,22 +36,17 @@ _COUNTS = {
     "failed_views": "Failed page views",
     "unrecovered": "Visitors whose pause never ended",
 }
-_OTHER_FAULTS = (
-    "duplicated",
-    "reordered",
-    "lost_webhooks",
-    "false_departures",
-    "failed_publishes",
-    "abandoned",
-    "failed_views",
-)
 
 
 def headline_table(rows: Sequence[Row]) -> list[str]:
-    """Returns a table with a line for each system and a column for each scenario."""
-    head = ["Server", *_grouped(rows, "scenario"), "Other faults, summed over the runs"]
-    lines = ([system, *map(_outcome, runs), _other_faults(runs)] for system, runs in _grouped(rows, "system").items())
-    return [SUMMARIES[rows[0].benchmark], "", *table(head, lines, "---")]
+    """Returns a table with a line for each of the README's scenarios, and a column for each system."""
+    systems = _grouped(rows, "system")
+    lines = []
+    for scenario, runs in _grouped(rows, "scenario").items():
+        if scenario in HEADLINES:
+            outcomes = {run.details["system"]: _outcome(run) for run in runs}
+            lines.append([scenario, *(outcomes.get(system, "not measured") for system in systems)])
+    return table(["Failure", *systems], lines, "---")
 
 
 def section(rows: Sequence[Row]) -> list[str]:
@@ -74,23 +66,16 @@ def _count(run: Row, name: str) -> int:
     return cast("int", run.details.get(name, 0))
 
 
-def _pause(run: Row) -> str:
-    pause = labels.figure(cast("float", run.details["pause_s"]), "s", run.steal_ours)
+def _pause(run: Row, shown: Callable[[float], str] = number) -> str:
+    pause = f"{shown(cast('float', run.details['pause_s']))} s{labels.steal_mark(run.steal_ours)}"
     return f"no recovery within {pause}" if _count(run, "unrecovered") else pause
 
 
 def _outcome(run: Row) -> str:
     if run.error:
         return "**error**"
-    reported = f" ({_count(run, 'reported'):,} reported)" if _count(run, "reported") else ""
-    return f"{_count(run, 'lost'):,} of {_count(run, 'owed'):,} lost{reported}, {_pause(run)}"
-
-
-def _other_faults(runs: Sequence[Row]) -> str:
-    totals = {name: sum(_count(run, name) for run in runs) for name in _OTHER_FAULTS}
-    notes = {"false_departures": " (no grace period)"} if runs[0].details.get("grace_s") == 0 else {}
-    faults = (f"{_COUNTS[name].lower()}: {total:,}{notes.get(name, '')}" for name, total in totals.items() if total)
-    return ", ".join(faults) or "none"
+    lost = f"{rounded(100 * _count(run, 'lost') / _count(run, 'owed'))} %" if _count(run, "lost") else "none"
+    return f"{lost}, {_pause(run, rounded)}"
 
 
 def _all_counts(runs: Sequence[Row]) -> list[str]:

@@ -41,8 +41,11 @@ def peer_figure(row: Row) -> str:
 def figure(value: float | None, unit: str, steal: float | None) -> str:
     if value is None:
         return "-"
-    mark = f" {STEAL_MARK}" if steal is not None and steal > FULL.steal_max else ""
-    return f"{number(value)} {unit}{mark}"
+    return f"{number(value)} {unit}{steal_mark(steal)}"
+
+
+def steal_mark(steal: float | None) -> str:
+    return f" {STEAL_MARK}" if steal is not None and steal > FULL.steal_max else ""
 
 
 def ratio(row: Row) -> str:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
 from benchmarks import chart, failure_report, labels, model
-from benchmarks.cost_table import HEAD, cost_table, tally
+from benchmarks.cost_table import cost_table
 from benchmarks.harness import FULL, Row
 from benchmarks.results import FILE_NAME, PUBLISHED, TREE, Results
 from benchmarks.tables import table
@@ -22,6 +22,7 @@ TITLES = {
     "silent_failures": "Silent failures",
     "busy_site": "A busy site",
     "applications": "Application loads",
+    "command_sweep": "A sweep of commands",
     "same_promise": "The same promise",
     "zones": "Three zones",
     "publish_channels": "Publishing to a cluster",
@@ -42,17 +43,20 @@ TITLES = {
 NAMES = tuple(TITLES)
 # The benchmarks that render their own section of results.md, including their details.
 OWN_SECTIONS: dict[str, Callable[[Sequence[Row]], list[str]]] = dict.fromkeys(
-    failure_report.SUMMARIES, failure_report.section
+    failure_report.BENCHMARKS, failure_report.section
 )
 
 _README_TABLES = re.compile(r"(?<=<!-- benchmarks.report -->\n).*?(?=<!-- end -->)", re.DOTALL)
-_COSTS = "**What durability costs.** A ratio above 1 means that Riverbus is better than the other server (the *peer*)."
+_HEAD = ("Load", "Riverbus", "Peer", "Peer's result", "Ratio")
+_SURVIVAL = """\
+**What survives a failure** on a site with 1,000 visitors: the share of acknowledged events that subscribers lost, and
+the longest pause. A frozen server fails silently, without closing its connections."""
+_COSTS = "**What that costs.** A ratio above 1 means that Riverbus is better than the other server (the *peer*)."
 _MACHINE = (
     "Measured on {measured} at commit {riverbus}, on {cores} cores ({cpu}) with {memory} of memory. Linux {kernel}, "
     "Python {python}, Redis {redis-server}, Valkey {valkey-server}, NATS {nats-server}."
 )
 _REPEATED = "Measured again after the other benchmarks, because the first attempt ended in an error: {}."
-_SEPARATE = "This table comes from a separate run on {measured}, at commit {riverbus}, on {cores} cores ({cpu})."
 _RATIOS = """\
 A *peer* is another server that ran the same load. **A ratio above 1 always means that Riverbus is better.** For a rate,
 the ratio is Riverbus's result divided by the peer's. For a time or a size, the ratio is the peer's result divided by
@@ -74,14 +78,9 @@ for each sample."""
 
 def readme_tables(results: Results) -> str:
     """Returns the generated part of the README's section on performance."""
-    survival = []
-    for name in failure_report.SUMMARIES:
-        if rows := [row for row in results.rows if row.benchmark == name]:
-            survival += [*failure_report.headline_table(rows), ""]
-            survival += [_SEPARATE.format_map(results.separate[name]), ""] if name in results.separate else []
-    where = "All servers and the load generator shared {cores} cores ({cpu}).".format_map(results.machine)
-    notes = [*tally(results.rows), where]
-    return _page([*survival, _COSTS, "", *cost_table(results.rows), "", *notes])
+    failures = [row for row in results.rows if row.benchmark in failure_report.BENCHMARKS]
+    survival = [_SURVIVAL, "", *failure_report.headline_table(failures), ""] if failures else []
+    return _page([*survival, _COSTS, "", *cost_table(results.rows)])
 
 
 def results_page(results: Results) -> str:
@@ -122,7 +121,7 @@ def _tables(rows: Sequence[Row]) -> list[str]:
     head = ["Load", "Riverbus"]
     if any(row.peer_name for row in others):
         head += ["Reference", "Reference's result"]
-    first = table(HEAD, map(_comparison, _by_load(compared)), "---") if compared else []
+    first = table(_HEAD, map(_comparison, _by_load(compared)), "---") if compared else []
     second = table(head, (_other_result(row)[: len(head)] for row in others), "---") if others else []
     return [*first, "", *second] if first and second else first + second
 

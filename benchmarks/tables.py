@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from decimal import Decimal
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[str]], alignment: str) -> list[str]:
@@ -14,6 +15,11 @@ def table(head: Sequence[str], rows: Iterable[Sequence[str]], alignment: str) ->
 def _cell(text: str) -> str:
     """Removes line breaks and escapes bars, because an error message may quote a log."""
     return " ".join(text.split()).replace("|", "\\|")
+
+
+def rounded(value: float) -> str:
+    """Formats a figure with two significant digits, and without an exponent."""
+    return f"{Decimal(f'{value:.2g}'):,f}"
 
 
 def number(value: float | None) -> str:

@@ -18,6 +18,7 @@ import pytest
 from benchmarks import failure_proxy, failure_report, failures, network_faults, silent_failures
 from benchmarks.harness import PEERS, BenchmarkError, Row, child, free_ports, wait_until
 from benchmarks.peers import TREE, resp_call, riverbus_node, riverbus_nodes
+from benchmarks.results import Results
 from benchmarks.site_load import BATCHED, KEY, SECRET, app_config, visiting
 from riverbus.conformance.pusher.site import Backend
 from riverbus.messages.pusher import App
@@ -308,11 +309,22 @@ RUNS = [
 ]
 
 
-def test_the_summary_shows_every_systems_faults():
-    assert failure_report.headline_table(RUNS)[-2:] == [
-        "| A | 0 of 900 lost, 0.31 s | 0 of 800 lost, 0.1 s | failed publishes: 5 |",
-        "| B | 1,200 of 5,000 lost (7 reported), 4.26 s | **error** | duplicates: 4 |",
+def test_the_summary_shows_each_systems_loss_and_pause(monkeypatch):
+    monkeypatch.setattr(failure_report, "HEADLINES", ("Kill", "Restart", "Freeze"))
+    others = run_of("Freeze", "A", owed=16_000, lost=12, pause_s=3.55), run_of("Other", "A", owed=9, pause_s=1)
+    assert failure_report.headline_table([*RUNS, *others]) == [
+        "| Failure | A | B |",
+        "| --- | --- | --- |",
+        "| Kill | none, 0.31 s | 24 %, 4.3 s |",
+        "| Restart | none, 0.1 s | **error** |",
+        "| Freeze | 0.075 %, 3.5 s | not measured |",
     ]
+
+
+def test_the_summary_has_a_crash_and_a_silent_failure_that_are_measured():
+    runs = [row for row in Results.load().rows if row.details.get("scenario") in failure_report.HEADLINES]
+    assert {run.details["scenario"] for run in runs} == set(failure_report.HEADLINES)
+    assert {run.benchmark for run in runs} == set(failure_report.BENCHMARKS)
 
 
 def test_false_departures_are_shown_with_the_grace_period():
@@ -320,16 +332,12 @@ def test_false_departures_are_shown_with_the_grace_period():
         run_of("Kill", system.title, false_departures=7, pause_s=1, grace_s=system.grace_s)
         for system in (failures.RESUMING, failures.SYSTEMS["centrifugo"])
     ]
-    summary, *_, ours, peers = failure_report.headline_table(runs)
-    assert "Centrifugo has no grace period" in " ".join(summary.split())
-    assert ours.endswith("| false presence departures: 7 |")
-    assert peers.endswith("| false presence departures: 7 (no grace period) |")
     assert "| Grace period that hides a reconnect from presence, in seconds | 3 | 0 |" in failure_report.section(runs)
 
 
 def test_a_pause_that_never_ended_is_not_shown_as_a_recovery():
-    *_, line = failure_report.headline_table([run_of("Freeze", "A", owed=9, unrecovered=2, abandoned=4, pause_s=44)])
-    assert line == "| A | 0 of 9 lost, no recovery within 44 s | failed publishes that no retry repaired: 4 |"
+    *_, line = failure_report.headline_table([run_of("A server freezes", "A", owed=9, unrecovered=2, pause_s=44)])
+    assert line == "| A server freezes | none, no recovery within 44 s |"
 
 
 def test_a_count_that_a_run_lacks_is_not_shown_as_zero():

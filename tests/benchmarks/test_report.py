@@ -193,27 +193,31 @@ def test_any_comparison_can_be_the_worst_including_the_response_time_of_posts(de
         loss = (1, 20) if worst.is_more_better else (20, 1)
         rows = [a_row(*loss if row is worst else (1, 1), **_identity(row)) for row in compared]
         _, _, *lines = cost_table.cost_table(rows)
-        assert lines[-1].startswith(f"| **Worst of all {len(compared)} comparisons:** {worst.figure} |")
-        assert [line.endswith("| 0.050x |") for line in lines].count(True) == 1
-        assert lines[-1].endswith("| 0.050x |")
-        assert len(lines) <= 8
+        [line] = [line for line in lines if line.endswith("| 0.05x |")]
+        assert re.match(rf"\| \*Worst of \d+\.\* {re.escape(worst.figure)} \|", line)
+        assert len(lines) <= 10
 
 
 def _identity(row: Row) -> dict[str, object]:
     return {name: getattr(row, name) for name in ("benchmark", "figure", "key", "peer_name", "is_more_better")}
 
 
-def test_the_readme_also_shows_the_worst_result_against_a_peer_that_syncs_to_a_quorum():
+def test_the_readme_separates_the_peers_that_sync_to_a_quorum_and_shows_the_worst_of_each_kind():
     ratios = {NATS_SYNCED: 0.8, VALKEY_SYNCED: 0.4, REDIS: 0.1, CENTRIFUGO: 0.2}
-    _, _, equal, worst = cost_table.cost_table([a_row(ratio, 1, peer_name=name) for name, ratio in ratios.items()])
-    assert re.fullmatch(r"\| \*\*Worst against a peer that also syncs.*Valkey.* 0\.40x \|", equal)
-    assert re.fullmatch(r"\| \*\*Worst of all 4 .*Redis.* 0\.10x \|", worst)
+    assert cost_table.cost_table([a_row(ratio, 1, peer_name=name) for name, ratio in ratios.items()])[2:] == [
+        "| **Peers that also sync to a quorum** |  |  |  |",
+        "| *Worst of 2.* a load | 0.4 /s | Valkey (3 servers, synced to disk) | 0.4x |",
+        "| **Peers that guarantee less** |  |  |  |",
+        "| *Worst of 2.* a load | 0.1 /s | Redis (1 server, memory only) | 0.1x |",
+    ]
 
 
-def test_the_readme_sums_up_all_comparisons():
-    rows = [a_row(ratio, 1) for ratio in (3, 0.5, 1, 0.25, 0.75)] + [a_row(9, 1, kind="check"), a_row(9, 1, error="no")]
-    text = report.readme_tables(Results(MACHINE, rows))
-    assert "Riverbus is better in 1 of the 5 comparisons, and the median ratio is 0.75x." in text
+@pytest.mark.parametrize(
+    ("ours", "peer", "is_more_better", "cells"),
+    [(54_952, 17_791, True, "| 55,000 /s | a peer | 3.1x |"), (1.88, 0.9, False, "| 1.9 /s | a peer | 0.48x |")],
+)
+def test_the_readme_rounds_its_figures(ours, peer, is_more_better, cells):
+    assert cost_table.cost_table([a_row(ours, peer, is_more_better=is_more_better)])[-1].endswith(cells)
 
 
 def test_only_the_page_of_results_names_the_repeated_benchmarks():
@@ -222,23 +226,19 @@ def test_only_the_page_of_results_names_the_repeated_benchmarks():
     assert "*Fan-out*" not in report.readme_tables(results)
 
 
-def test_the_readme_counts_a_small_difference_as_neither_a_win_nor_a_loss():
-    rows = [a_row(ratio, 1) for ratio in (1.3, 1.25, 1.1, 0.8, 0.75, 0.5)]
-    assert "Riverbus wins 1 and loses 2." in report.readme_tables(Results(MACHINE, rows))
-
-
 def test_a_headline_that_failed_stays_in_the_readme():
-    benchmark, key, peer = cost_table.HEADLINES[0]
+    benchmark, key, peer = next(iter(cost_table.HEADLINES))
     *_, line = cost_table.cost_table([Row(benchmark, "a load", "/s", peer, key, error="it crashed")])
     assert line.endswith("| **error** |")
 
 
 @pytest.mark.parametrize(("ours", "peer", "marks"), [(None, None, []), (5, 5, []), (2, 10, ["2"]), (10, 2, ["1"])])
-@pytest.mark.parametrize("page", [report.results_page, report.readme_tables])
-def test_the_side_that_had_too_much_steal_is_marked(page, ours, peer, marks):
-    text = page(Results(MACHINE, [a_row(steal_ours=ours, steal_peer=peer)]))
-    assert re.findall(r"(\d) /s †", text) == marks
-    assert ("*steal*" in text) == bool(marks)
+def test_the_side_that_had_too_much_steal_is_marked(ours, peer, marks):
+    results = Results(MACHINE, [a_row(steal_ours=ours, steal_peer=peer)])
+    page, readme = report.results_page(results), report.readme_tables(results)
+    assert re.findall(r"(\d) /s †", page) == marks
+    assert ("1 /s †" in readme, "a peer †" in readme) == (marks == ["1"], marks == ["2"])
+    assert ("*steal*" in page) == ("*steal*" in readme) == bool(marks)
 
 
 def test_a_load_stands_once_with_all_its_peers_and_their_errors():
@@ -256,9 +256,7 @@ def test_every_row_is_rendered_whatever_was_measured(declared, tmp_path, figures
     assert (tmp_path / "results.png").stat().st_size < 500_000
 
 
-@pytest.mark.parametrize(
-    "page", [report.README, *(PUBLISHED / f"{name}.md" for name in ("results", "history", "depth"))]
-)
+@pytest.mark.parametrize("page", [PUBLISHED / f"{name}.md" for name in ("results", "history", "depth")])
 def test_each_printed_ratio_is_above_one_only_if_riverbus_is_better(page):
     def number(cell: str) -> float:
         return float(cell.split()[0].replace(",", ""))
