@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import shlex
 import socket
+import time
 from collections.abc import Sequence
 
 import hiredis
@@ -17,6 +18,7 @@ from benchmarks.harness import BenchmarkError
 
 DEPTH = 100  # repetitions of a load in one pipeline
 _TIMEOUT_S = 60
+_SETTLE_S = 0.002
 
 
 def _loads(text: str) -> tuple[str, ...]:
@@ -69,11 +71,15 @@ class Sweeper:
         """Sends the load once for each key, and returns the CPU time of one repetition. Raises BenchmarkError."""
         commands = [shlex.split(each) for each in load.split(";")]
         packed = [b"".join(self._packed(words, key) for words in commands) for key in range(self._keys)]
-        before = sum(map(process_seconds, self._pids))
+        before = self._cpu_s()
         for at in range(0, self._keys, DEPTH):
             pipeline = packed[at : at + DEPTH]
             self._exchange(b"".join(pipeline), len(pipeline) * len(commands))
-        return (sum(map(process_seconds, self._pids)) - before) * 1e6 / self._keys
+        return (self._cpu_s() - before) * 1e6 / self._keys
+
+    def _cpu_s(self) -> float:
+        time.sleep(_SETTLE_S)  # the kernel adds a thread's time when the thread stops running
+        return sum(map(process_seconds, self._pids))
 
     def _packed(self, words: list[str], key: int) -> bytes:
         return hiredis.pack_command(tuple(self._fillers.get(word, word.replace("#", str(key))) for word in words))

@@ -49,8 +49,8 @@ OWN_SECTIONS: dict[str, Callable[[Sequence[Row]], list[str]]] = dict.fromkeys(
 _README_TABLES = re.compile(r"(?<=<!-- benchmarks.report -->\n).*?(?=<!-- end -->)", re.DOTALL)
 _HEAD = ("Load", "Riverbus", "Peer", "Peer's result", "Ratio")
 _SURVIVAL = """\
-**What survives a failure** on a site with 1,000 visitors: the share of acknowledged events that subscribers lost, and
-the longest pause. A frozen server fails silently, without closing its connections."""
+**What survives a failure** on a site with 1,000 visitors: the share of deliveries that were lost, and the longest
+pause. A frozen server fails silently, without closing its connections."""
 _COSTS = "**What that costs.** A ratio above 1 means that Riverbus is better than the other server (the *peer*)."
 _MACHINE = (
     "Measured on {measured} at commit {riverbus}, on {cores} cores ({cpu}) with {memory} of memory. Linux {kernel}, "

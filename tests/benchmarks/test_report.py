@@ -79,7 +79,7 @@ def names_in(directory: Path) -> set[str]:
 def test_a_complete_run_publishes_every_page(published):
     assert run.main([]) == 0
     assert names_in(published) == {"README.md", "results.json", "results.md", "results.png", "model"}
-    assert "Worst of all 2 comparisons" in report.README.read_text()
+    assert "Worst of 2." in report.README.read_text()
 
 
 @pytest.mark.parametrize("arguments", [["fanout"], ["fanout", "pause"], ["--quick"]])
@@ -117,9 +117,8 @@ def test_a_separate_run_replaces_only_its_own_rows_and_names_its_machine(publish
     results = Results.load(published / FILE_NAME)
     assert (results.machine, results.rows[-1]) == (MACHINE, a_row())
     assert len(results.rows) == 1 + len(silent_failures.SCENARIOS) * len(silent_failures.SYSTEMS)
-    assert "| Centrifugo on Redis |" + " 0 of 9 lost, 2.5 s |" * 4 in report.README.read_text()
-    for page in (report.README, published / "results.md"):
-        assert page.read_text().count("(another processor)") == 1
+    assert "| A server freezes |" + " none, 2.5 s |" * len(silent_failures.SYSTEMS) in report.README.read_text()
+    assert (published / "results.md").read_text().count("(another processor)") == 1
 
 
 def test_an_interrupted_run_keeps_its_rows_but_publishes_nothing(published, monkeypatch):

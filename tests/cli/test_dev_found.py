@@ -42,7 +42,7 @@ LINES = [
     ("drain 9", 1, "node 9"),
     ("transfer 0 9", 1, "node 9"),
     ("upgrade status", 0, "level"),
-    ("config reload", 1, "node-3: taken"),
+    ("config reload", 1, "node-3: reloaded"),
     ("backup save backup", 0, "shard"),
     ("backup run --to backups", 0, "verified"),
     ("app add --laravel", 0, "REVERB_APP_SECRET="),

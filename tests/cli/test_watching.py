@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import json
 import os
-import pty
 import re
 import select
 import signal
+import subprocess
 import threading
 import time
 from collections.abc import Iterator
@@ -109,22 +109,19 @@ def test_a_cluster_under_load_is_healthy_until_a_node_dies(healthy: Cluster, is_
 @contextmanager
 def on_a_terminal(*arguments: str) -> Iterator[int]:
     """A terminal of 80 columns on which the command runs. It has to end by itself."""
-    pid, terminal = pty.fork()
-    if pid == 0:
-        os.execvpe(
-            PROGRAM[0], [*PROGRAM, *arguments], {**environment(), "TERM": "xterm", "COLUMNS": "80", "LINES": "24"}
-        )
+    terminal, theirs = os.openpty()
+    variables = {**environment(), "TERM": "xterm", "COLUMNS": "80", "LINES": "24"}
+    process = subprocess.Popen([*PROGRAM, *arguments], env=variables, preexec_fn=lambda: os.login_tty(theirs))
+    os.close(theirs)
     try:
         yield terminal
         until = time.monotonic() + deadline(DEADLINE_S)
-        while os.waitpid(pid, os.WNOHANG)[0] == 0:
+        while process.poll() is None:
             _read(terminal)
             assert time.monotonic() < until
-        pid = 0
     finally:
-        if pid:
-            os.kill(pid, signal.SIGKILL)
-            os.waitpid(pid, 0)
+        process.kill()
+        process.wait()
         os.close(terminal)
 
 

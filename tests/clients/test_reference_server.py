@@ -25,6 +25,7 @@ from tests.kit.ports import free_ports
 from tests.kit.waiting import until
 
 MODULES = INSTALLED / "node/node_modules"
+OLD_NODE = Path(__file__).parents[2] / ".venv-peers/node/bin/node"  # soketi's native module needs Node.js 20
 PAGE = Path(__file__).parents[2] / "docs/reference/reverb-and-soketi.md"
 APP = "http://app-key:app-secret@{}/apps/app-id"  # which both have by default
 
@@ -42,7 +43,7 @@ async def soketi():
         "SOKETI_DEFAULT_APP_USER_AUTHENTICATION": "true",
     }
     server = await asyncio.create_subprocess_exec(
-        *("node", MODULES / "@soketi/soketi/bin/server.js", "start"),
+        *(OLD_NODE, MODULES / "@soketi/soketi/bin/server.js", "start"),
         env=os.environ | settings,
         stdout=subprocess.DEVNULL,
         preexec_fn=die_with_parent,
@@ -74,7 +75,7 @@ def listed() -> dict[str, tuple[str, str]]:
 
 
 @pytest.mark.timeout(90)
-@pytest.mark.needs("node", MODULES / "uWebSockets.js")
+@pytest.mark.needs(OLD_NODE, MODULES / "uWebSockets.js")
 async def test_soketi_answers_the_same_but_for_what_the_documentation_explains(soketi: str, cluster: Cluster) -> None:
     ours = f"127.0.0.1:{cluster.nodes[0].http_port}"
     theirs, found = await asyncio.gather(*(answers(site_of(APP.format(at))) for at in (soketi, ours)))

@@ -114,7 +114,8 @@ async def fail_at_each_node(cluster):
     for count, node in enumerate(cluster.nodes, 1):
         async with Redis(port=node.resp_port) as client:
             pipeline = client.pipeline(transaction=False).get("k").incr("k").incr("poison").get("poison")
-            _, before, failed, after = await pipeline.execute(raise_on_error=False)
+            pipeline.dbsize()  # a sequence with a listing needs a draft
+            _, before, failed, after, _ = await pipeline.execute(raise_on_error=False)
         assert (before, after) == (count, None)
         assert str(failed).startswith("internal error")
     await cluster.wait_converged()

@@ -48,7 +48,7 @@ if __name__ == "__main__":
     vars(limits).update(HASH_EVERY=8)
     if sys.argv.pop(1) == "ill":
         vars(riverbus).update(__version__="99.0")
-        vars(sys).update(version=sys.version.replace("conda", ""))
+        vars(sys).update(version=sys.version.replace("| packaged by conda-forge | ", ""))
         sysconfig.get_config_vars()["CONFIG_ARGS"] = "'--prefix=/opt/python'"
         vars(system).update(processor_ticks=ticks_with_steal)
         vars(machine).update(shutil=SimpleNamespace(disk_usage=filling_disk))

@@ -84,12 +84,14 @@ PACKAGE_helm := kubernetes-helm>=4.1,<5
 PACKAGE_docker-compose := docker-compose>=5.5,<5.6
 PACKAGE_actionlint := actionlint>=1.7,<2
 PACKAGE_weed := seaweedfs>=4.18,<4.19
+# For soketi, whose native module exists for no later version.
+PACKAGE_node := nodejs>=20,<21
 
-$(PEERS)/helm/bin/helm $(PEERS)/actionlint/bin/actionlint $(PEERS)/docker-compose/bin/docker-compose $(PEERS)/weed/bin/weed:
+$(PEERS)/helm/bin/helm $(PEERS)/actionlint/bin/actionlint $(PEERS)/docker-compose/bin/docker-compose $(PEERS)/weed/bin/weed $(PEERS)/node/bin/node:
 	@test -n "$(MAMBA)" || { echo "$(@F) comes from conda-forge: install micromamba, mamba or conda" >&2; exit 1; }
 	$(MAMBA) create --yes --override-channels --channel conda-forge --prefix $(CURDIR)/$(PEERS)/$(@F) '$(PACKAGE_$(@F))' >/dev/null
 
-test-programs: helm mysql $(PEERS)/.valkey $(IMAGE_PROGRAMS) $(PYTHONS)/newest/bin/python  ## Install the servers, tools and Pythons that the full tier runs
+test-programs: helm mysql $(PEERS)/.valkey $(PEERS)/node/bin/node $(IMAGE_PROGRAMS) $(PYTHONS)/newest/bin/python  ## Install the servers, tools and Pythons that the full tier runs
 
 helm: $(PEERS)/helm/bin/helm  ## Install Helm, for the chart's tests and `python -m tools.manifests`
 
