@@ -10,6 +10,7 @@
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <semaphore.h>
 #include <stdint.h>
 #include <stdlib.h>
 #include <sys/mman.h>
@@ -78,6 +79,16 @@ time_t time(time_t *found) {
     clock_gettime(CLOCK_REALTIME, &exact);
     if (found != NULL) *found = exact.tv_sec;
     return exact.tv_sec;
+}
+
+/* A Python without sem_clockwait computes the deadline of a lock from the shifted clock, which the kernel lacks. */
+int sem_timedwait(sem_t *restrict semaphore, const struct timespec *restrict deadline) {
+    struct timespec shifted, steady;
+    clock_gettime(CLOCK_REALTIME, &shifted);
+    clock_gettime(CLOCK_MONOTONIC, &steady);
+    int64_t left_ns = (deadline->tv_sec - shifted.tv_sec) * BILLION + deadline->tv_nsec - shifted.tv_nsec;
+    int64_t ns = steady.tv_sec * BILLION + steady.tv_nsec + (left_ns > 0 ? left_ns : 0);
+    return sem_clockwait(semaphore, CLOCK_MONOTONIC, &(struct timespec){ns / BILLION, ns % BILLION});
 }
 
 /* --- the disk --- */

@@ -11,12 +11,15 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.faults.preload import Control, built
+from tests.kit.deadlines import deadline
 from tests.kit.polling import wait_readable
 
 PROGRAM = """
-import os, sys, time
+import os, sys, threading, time
 file = open(sys.argv[1], "wb", 0)
-for _ in sys.stdin:
+for line in sys.stdin:
+    if line.strip():
+        threading.Event().wait(float(line))
     begun, error = time.monotonic(), "-"
     try:
         file.write(b"x")
@@ -76,6 +79,13 @@ def test_the_wall_clock_jumps_and_drifts_and_the_monotonic_one_does_not(tmp_path
         ahead_s = control.offset_s
         control.heal()
         assert control.offset_s >= ahead_s
+
+
+def test_a_wait_with_a_timeout_ends_although_the_wall_clock_is_ahead(tmp_path):
+    with running(tmp_path) as (program, control):
+        control.set_clock(3600.0)
+        print(0.01, file=program.process.stdin, flush=True)
+        assert wait_readable(program.process.stdout.fileno(), deadline(10))
 
 
 def test_a_disk_is_slow_stuck_and_full_and_well_again(tmp_path: Path) -> None:
