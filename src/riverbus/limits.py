@@ -31,6 +31,7 @@ COMMANDS_PER_TURN = 2048  # commands made from one chunk: 20 ms with their work;
 TURN_BUDGET_US = 10_000  # estimated work of a turn: so much for new commands, and again for the run queue
 QUANTUM_US = 2500  # a task of the run queue gets so much of it before the next one runs
 BYTES_PER_US = 100  # the cost of reading and encoding a reply, if its strings are short
+SHORT_TASK_US = 100  # a batch of reads runs a read's task this long, and then leaves the read to its pipeline
 SHORT_REPLY_BYTES = 16 * KIB  # such a reply is encoded even if the budget is spent
 READ_S_PER_TURN = 0.02  # a turn works so long on large pieces of clients' input; further pieces wait for the next
 QUICK_BYTES = 1 * KIB  # a smaller piece has few commands, and does not wait

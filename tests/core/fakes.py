@@ -168,6 +168,7 @@ class FakeNode(LoneNode):
             shard.route.submit = partial(self._hold_write, shard.number)
         engine.registry.scripting.encoders = RESP2, RESP3
         engine.await_read_index = engine.await_strict_read_index = self._hold_read
+        engine.registry.is_only_node = lambda: not self.peers
         engine.ask_peers = lambda question, done, enough=None: self.questions.append((question, done))
         engine.leads = lambda _: self.is_leader
         engine.topology = lambda: Topology(1, self.nodes, self.leaders, len(self.nodes) > 1)

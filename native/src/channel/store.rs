@@ -177,11 +177,11 @@ impl ChannelStore {
     fn find_key<'py>(
         store: &Bound<'py, Self>,
         name: &Bound<'py, PyBytes>,
-        partitions: &Bound<'py, PyAny>,
+        partitions: &Bound<'py, PyList>,
         cataloged: i64,
     ) -> PyResult<Option<Bound<'py, PyAny>>> {
         Self::pass_gate(store)?;
-        let partition = partitions.get_item(crc32fast::hash(name.as_bytes()) % PARTITIONS)?;
+        let partition = partitions.get_item((crc32fast::hash(name.as_bytes()) % PARTITIONS) as usize)?;
         match partition.cast::<PyDict>()?.get_item(name)? {
             None if cataloged > 0 => Self::cataloged_key(store, name),
             found => Ok(found),

@@ -247,6 +247,20 @@ impl Connection {
         Ok(data)
     }
 
+    /// Encodes a reply into its slot, and returns its size. Returns 0 if the reply is too long or has to wait.
+    pub fn fill_if_short(this: &Bound<'_, Self>, slot: u64, reply: &Bound<'_, PyAny>, most: usize) -> PyResult<usize> {
+        let (py, state) = (this.py(), this.borrow());
+        let has_room = !state.is_closed && !state.has_long_replies && state.has_room_for(py, slot);
+        let encoder = state.encoder.as_ref().filter(|_| has_room).map(|encoder| encoder.bind(py).clone());
+        drop(state);
+        let Some(encoder) = encoder else { return Ok(0) };
+        let Ok(data) = encoder.call_method1(intern!(py, "encode_within"), (reply, most))?.cast_into::<PyBytes>() else {
+            return Ok(0);
+        };
+        let size = data.as_bytes().len();
+        Self::fill(this, slot, data).and(Ok(size))
+    }
+
     pub fn check_open(&self, slot: u64) -> PyResult<()> {
         let is_right = self.is_closed || self.line.is_open(slot);
         is_right.then_some(()).ok_or_else(|| PyValueError::new_err("this slot waits for no reply"))

@@ -3,13 +3,10 @@
 //! It takes the usual answer itself. For any other, its connection's pipeline takes the slot over.
 
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyList, PyString, PyTuple, PyType};
+use pyo3::types::{PyList, PyString, PyTuple, PyType};
 use pyo3::{PyTraverseError, PyVisit, intern};
 
 use super::connection::Connection;
-use super::flight::READ;
-use super::turn::Queue;
-use crate::sizes::{ITEM_BYTES, size_of};
 
 #[pyclass(subclass, module = "riverbus._native")]
 pub struct ReadBase {
@@ -29,9 +26,6 @@ pub struct ReadBase {
     queue_position: u64,
     #[pyo3(get, set)]
     pending: Option<Py<PyAny>>,
-    /// What it adds to the bytes in flight.
-    #[pyo3(get)]
-    charge_bytes: usize,
     order: u8,
     is_alone: bool,
 }
@@ -58,10 +52,8 @@ impl ReadBase {
     ) -> PyResult<Self> {
         let order = kind.getattr(intern!(kind.py(), "order"))?.extract()?;
         let is_alone: bool = kind.getattr(intern!(kind.py(), "is_alone"))?.extract()?;
-        let is_one_of_many_reads = order == READ && !is_alone;
-        let charge_bytes = if is_one_of_many_reads { size_of(command.bind(kind.py()), ITEM_BYTES) } else { 0 };
         let mut connection = session.borrow_mut();
-        connection.flight.begin(order, 1, charge_bytes);
+        connection.flight.begin(order, 1, 0);
         connection.is_alone |= is_alone;
         connection.last_command = Some(name.clone().unbind());
         let (slot, began) = (connection.line.reserve(), connection.active_at);
@@ -76,7 +68,6 @@ impl ReadBase {
             began,
             queue_position: 0,
             pending: None,
-            charge_bytes,
             order,
             is_alone,
         })
@@ -91,22 +82,16 @@ impl ReadBase {
         latencies: &Bound<'_, PyAny>,
     ) -> PyResult<usize> {
         let (py, session) = (reply.py(), self.session.bind(reply.py()));
-        let state = session.borrow();
-        let is_usual = !state.is_closed && self.pending.is_none();
-        let has_room = !state.has_long_replies && state.has_room_for(py, self.slot);
-        let encoder = state.encoder.as_ref().filter(|_| is_usual && has_room).map(|encoder| encoder.bind(py).clone());
-        drop(state);
-        let Some(encoder) = encoder else { return Ok(0) };
-        let Ok(data) = encoder.call_method1(intern!(py, "encode_within"), (reply, bytes_max))?.cast_into::<PyBytes>()
-        else {
-            return Ok(0);
+        let size = match self.pending {
+            None => Connection::fill_if_short(session, self.slot, reply, bytes_max)?,
+            Some(_) => 0,
         };
-        let (size, mut connection) = (data.as_bytes().len(), session.borrow_mut());
-        connection.check_open(self.slot)?;
-        connection.line.fill(self.slot, data.unbind(), size);
-        connection.flight.end(self.order, 1, self.charge_bytes);
+        if size == 0 {
+            return Ok(0);
+        }
+        let mut connection = session.borrow_mut();
+        connection.flight.end(self.order, 1, 0);
         connection.is_alone &= !self.is_alone;
-        connection.enqueue(session, Queue::Replied);
         let is_waiting = !connection.is_direct || connection.is_lagging;
         drop(connection);
         observe_latency(&latencies.get_item(&self.name)?, (now - self.began) * 1e6, 1)?;

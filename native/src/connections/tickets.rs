@@ -1,15 +1,15 @@
-//! The Python class `Tickets`: for each write of a batch, the connection and the slot that wait for its reply.
+//! The Python class `Tickets`: for each command of a batch, the connection and the slot that wait for its reply.
 
 use pyo3::exceptions::{PyIndexError, PyValueError};
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyString};
+use pyo3::types::{PyBytes, PyString, PyTuple};
 use pyo3::{PyTraverseError, PyVisit, intern};
 
 use super::connection::Connection;
-use super::flight::WRITE;
+use super::flight::{READ, WRITE};
 use super::read::ReadBase;
 use super::turn::Queue;
-use crate::sizes::size_of;
+use crate::sizes::{ITEM_BYTES, size_of};
 
 pub struct Ticket {
     pub connection: Py<Connection>,
@@ -21,7 +21,25 @@ pub struct Ticket {
     pub name: Py<PyString>,
 }
 
-#[pyclass(frozen, module = "riverbus._native")]
+impl Ticket {
+    /// Counts a command as in flight, and reserves the slot for its reply.
+    pub fn reserve(
+        of: Bound<'_, Connection>,
+        order: u8,
+        count: usize,
+        bytes: usize,
+        name: Bound<'_, PyString>,
+    ) -> Self {
+        let mut connection = of.borrow_mut();
+        connection.flight.begin(order, count, bytes);
+        connection.last_command = Some(name.clone().unbind());
+        let slot = connection.line.reserve();
+        drop(connection);
+        Ticket { connection: of.unbind(), slot, count, bytes, name: name.unbind() }
+    }
+}
+
+#[pyclass(module = "riverbus._native")]
 #[derive(Default)]
 pub struct Tickets {
     tickets: Vec<Ticket>,
@@ -42,22 +60,18 @@ impl Tickets {
         self.tickets.len()
     }
 
-    /// Calls `on_answered` of each connection that may have something waiting for these writes.
-    fn notify(&self, py: Python<'_>) -> PyResult<()> {
-        for same in self.tickets.chunk_by(|one, next| one.connection.is(&next.connection)) {
-            let state = same[0].connection.borrow(py);
-            let is_waiting = !state.is_closed && (!state.is_direct || state.is_lagging);
-            drop(state);
-            if is_waiting {
-                same[0].connection.call_method0(py, intern!(py, "on_answered"))?;
-            }
-        }
-        Ok(())
+    fn get(&self, at: usize) -> PyResult<&Ticket> {
+        self.tickets.get(at).ok_or_else(|| PyIndexError::new_err(at))
     }
 }
 
 #[pymethods]
 impl Tickets {
+    #[new]
+    fn new() -> Self {
+        Tickets::default()
+    }
+
     /// For blocking writes. These fill their slots themselves, so their tickets only say whose they are.
     #[staticmethod]
     fn of(py: Python<'_>, writes: Vec<PyRef<'_, ReadBase>>) -> Tickets {
@@ -73,7 +87,7 @@ impl Tickets {
     fn pick(&self, py: Python<'_>, positions: Vec<usize>) -> PyResult<Tickets> {
         let mut picked = Tickets::default();
         for at in positions {
-            let one = self.tickets.get(at).ok_or_else(|| PyIndexError::new_err(at))?;
+            let one = self.get(at)?;
             picked.push(Ticket { connection: one.connection.clone_ref(py), name: one.name.clone_ref(py), ..*one });
         }
         Ok(picked)
@@ -155,6 +169,46 @@ impl Tickets {
             }
         }
         self.notify(py)
+    }
+
+    /// Reserves a slot for a read. `name` is the command's name, or a function that returns it for the command.
+    fn add_read<'py>(
+        &mut self,
+        reader: Bound<'py, Connection>,
+        command: &Bound<'py, PyTuple>,
+        name: Bound<'py, PyAny>,
+    ) -> PyResult<()> {
+        let name = if name.is_callable() { name.call1((command,))? } else { name }.cast_into::<PyString>()?;
+        self.push(Ticket::reserve(reader, READ, 1, size_of(command, ITEM_BYTES), name));
+        Ok(())
+    }
+
+    /// Returns the size of the encoded reply, or 0 if the connection's pipeline has to take the read over.
+    fn answer_read(&self, at: usize, reply: &Bound<'_, PyAny>, bytes_max: usize) -> PyResult<usize> {
+        let ticket = self.get(at)?;
+        let connection = ticket.connection.bind(reply.py());
+        let size = Connection::fill_if_short(connection, ticket.slot, reply, bytes_max)?;
+        if size > 0 {
+            connection.borrow_mut().flight.end(READ, 1, ticket.bytes);
+        }
+        Ok(size)
+    }
+
+    fn __getitem__(&self, py: Python<'_>, at: usize) -> PyResult<(Py<Connection>, u64, Py<PyString>, usize)> {
+        self.get(at).map(|one| (one.connection.clone_ref(py), one.slot, one.name.clone_ref(py), one.bytes))
+    }
+
+    /// Calls `on_answered` of each connection that may have something waiting for these commands.
+    fn notify(&self, py: Python<'_>) -> PyResult<()> {
+        for same in self.tickets.chunk_by(|one, next| one.connection.is(&next.connection)) {
+            let state = same[0].connection.borrow(py);
+            let is_waiting = !state.is_closed && (!state.is_direct || state.is_lagging);
+            drop(state);
+            if is_waiting {
+                same[0].connection.call_method0(py, intern!(py, "on_answered"))?;
+            }
+        }
+        Ok(())
     }
 
     fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {

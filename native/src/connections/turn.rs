@@ -242,11 +242,7 @@ impl Connections {
             if batch.count >= limits.batch_commands || (batch.count > 0 && batch.size + bytes > limits.batch_bytes) {
                 batches.push((writes.get_slice(at - batch.len(), at), std::mem::take(&mut batch)));
             }
-            let mut connection = writer.borrow_mut();
-            connection.flight.begin(WRITE, count, bytes);
-            connection.last_command = Some(name.clone().unbind());
-            let (slot, name) = (connection.line.reserve(), name.unbind());
-            batch.push(Ticket { connection: writer.clone().unbind(), slot, count, bytes, name });
+            batch.push(Ticket::reserve(writer, WRITE, count, bytes, name));
         }
         if batch.count > 0 {
             batches.push((writes.get_slice(writes.len() - batch.len(), writes.len()), batch));

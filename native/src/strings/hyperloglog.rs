@@ -11,6 +11,8 @@
 //!
 //! The count is that of Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches" (2017).
 
+use std::ops::Range;
+
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyTuple};
@@ -68,34 +70,58 @@ fn pack([a, b, c, d]: [u8; 4]) -> [u8; 3] {
     [a | b << 6, b >> 2 | c << 4, c >> 4 | d << 2]
 }
 
-/// Raises each register to what the value has there.
-fn absorb(registers: &mut Registers, value: &[u8]) -> PyResult<()> {
-    let damaged = || PyValueError::new_err("a damaged HyperLogLog");
-    if !hll_is_valid(value) {
-        return Err(damaged());
-    }
-    let body = &value[HEADER_BYTES..];
-    if value[ENCODING_AT] == DENSE {
-        for (four, packed) in registers.as_chunks_mut::<4>().0.iter_mut().zip(body.as_chunks().0) {
-            let [a, b, c, d] = unpack(*packed);
-            *four = [four[0].max(a), four[1].max(b), four[2].max(c), four[3].max(d)];
-        }
-        return Ok(());
-    }
-    let (mut bytes, mut rest) = (body.iter().map(|byte| usize::from(*byte)), &mut registers[..]);
+fn damaged() -> PyErr {
+    PyValueError::new_err("a damaged HyperLogLog")
+}
+
+/// Calls `visit` with the registers and the value of each run of a sparse body.
+fn for_each_run(body: &[u8], mut visit: impl FnMut(Range<usize>, u8)) -> PyResult<()> {
+    let (mut bytes, mut start) = (body.iter().map(|byte| usize::from(*byte)), 0);
     while let Some(byte) = bytes.next() {
         let (length, rank) = match byte >> 6 {
             0 => (byte, 0),
             1 => ((byte & 63) << 8 | bytes.next().ok_or_else(damaged)?, 0),
             _ => (byte & 3, (byte >> 2 & 31) as u8 + 1),
         };
-        let run;
-        (run, rest) = rest.split_at_mut_checked(length + 1).ok_or_else(damaged)?;
-        if rank > 0 {
-            run.iter_mut().for_each(|register| *register = rank.max(*register));
+        let end = start + length + 1;
+        (end <= REGISTERS).then(|| visit(start..end, rank)).ok_or_else(damaged)?;
+        start = end;
+    }
+    (start == REGISTERS).then_some(()).ok_or_else(damaged)
+}
+
+fn body_of(value: &[u8]) -> PyResult<&[u8]> {
+    hll_is_valid(value).then(|| &value[HEADER_BYTES..]).ok_or_else(damaged)
+}
+
+/// Raises each register to what the value has there.
+fn absorb(registers: &mut Registers, value: &[u8]) -> PyResult<()> {
+    let body = body_of(value)?;
+    if value[ENCODING_AT] == SPARSE {
+        return for_each_run(body, |run, rank| {
+            if rank > 0 {
+                registers[run].iter_mut().for_each(|register| *register = rank.max(*register));
+            }
+        });
+    }
+    for (four, packed) in registers.as_chunks_mut::<4>().0.iter_mut().zip(body.as_chunks().0) {
+        let [a, b, c, d] = unpack(*packed);
+        *four = [four[0].max(a), four[1].max(b), four[2].max(c), four[3].max(d)];
+    }
+    Ok(())
+}
+
+/// Counts the registers by their value.
+fn histogram_of(value: &[u8]) -> PyResult<[u32; 64]> {
+    let (body, mut histogram) = (body_of(value)?, [0; 64]);
+    if value[ENCODING_AT] == SPARSE {
+        for_each_run(body, |run, rank| histogram[usize::from(rank)] += run.len() as u32)?;
+    } else {
+        for packed in body.as_chunks().0 {
+            unpack(*packed).into_iter().for_each(|rank| histogram[usize::from(rank)] += 1);
         }
     }
-    rest.is_empty().then_some(()).ok_or_else(damaged)
+    Ok(histogram)
 }
 
 fn registers_of(value: &[u8]) -> PyResult<Registers> {
@@ -164,16 +190,9 @@ fn tau(mut x: f64) -> f64 {
     sum / 3.0
 }
 
-fn estimate(registers: &Registers) -> i64 {
+fn estimate(histogram: [u32; 64]) -> i64 {
     const ALPHA: f64 = 0.5 / std::f64::consts::LN_2;
-    let (mut histogram, m) = ([0_u32; 64], REGISTERS as f64);
-    for some in registers.as_chunks::<32>().0 {
-        match *some == [0; 32] {
-            true => histogram[0] += 32, // most registers of a small set are empty
-            false => some.iter().for_each(|rank| histogram[usize::from(*rank)] += 1),
-        }
-    }
-    let histogram = histogram.map(f64::from);
+    let (histogram, m) = (histogram.map(f64::from), REGISTERS as f64);
     let full = m * tau((m - histogram[RANK_BITS + 1]) / m);
     let sum = histogram[1..=RANK_BITS].iter().rfold(full, |sum, count| (sum + count) / 2.0);
     (ALPHA * m * m / (sum + m * sigma(histogram[0] / m))).round() as i64
@@ -231,6 +250,6 @@ pub fn hll_count(value: &[u8]) -> PyResult<i64> {
     let cached = value.first_chunk::<HEADER_BYTES>().and_then(|header| header.last_chunk());
     match cached.map(|count| i64::from_le_bytes(*count)) {
         Some(count @ 0..) => Ok(count),
-        _ => Ok(estimate(&registers_of(value)?)),
+        _ => Ok(estimate(histogram_of(value)?)),
     }
 }

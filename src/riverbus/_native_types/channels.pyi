@@ -150,7 +150,7 @@ class ChannelStore:
 
     def get(self, name: bytes) -> Channel | None:
         """Calls `load` for a name that may be a disk channel, and is not resident."""
-    def find_key(self, name: bytes, partitions: Sequence[dict[bytes, Key]], cataloged: int, /) -> Key | None:
+    def find_key(self, name: bytes, partitions: list[dict[bytes, Key]], cataloged: int, /) -> Key | None:
         """The key in its partition, or else in the catalog, which has `cataloged` keys. It may have expired."""
     def cataloged_key(self, name: bytes, /) -> StreamKey | None:
         """The key that the catalog stores with one of the name's logs, unless FLUSHALL has deleted it."""

@@ -119,7 +119,6 @@ class ReadBase:
     channels: tuple[bytes, ...]
     slot: int
     began: float
-    charge_bytes: int  # what it adds to `bytes_in_flight`
     queue_position: int  # in the wait queues, or 0
     pending: PendingReply | None  # once the pipeline has taken its slot over
     def __new__(cls, session: Connection, command: Command, name: str, channels: tuple[bytes, ...]) -> Self: ...
@@ -133,6 +132,7 @@ class Tickets:
     count: int  # pipelined publishes count one by one
     size: int
     only_connection: Any  # None if they are of several
+    def __new__(cls) -> Tickets: ...
     @staticmethod
     def of(writes: Sequence[ReadBase]) -> Tickets: ...
     def pick(self, positions: Sequence[int]) -> Tickets: ...
@@ -145,6 +145,14 @@ class Tickets:
     def reply(self, replies: Sequence[Reply], is_final: bool) -> int:
         """Unless `is_final`, the writes stay in flight until `confirm`. Returns how many commands it has answered."""
     def confirm(self) -> None: ...
+    def add_read(self, reader: Connection, command: Command, name: str | Callable[[Any], str]) -> None:
+        """Counts a read as in flight, and reserves its reply slot."""
+    def answer_read(self, at: int, reply: Reply, bytes_max: int) -> int:
+        """Returns the size of the encoded reply, or 0 if the connection's pipeline has to take the read over."""
+    def notify(self) -> None:
+        """Calls `on_answered` of each connection that may have something waiting for these commands."""
+    def __getitem__(self, at: int, /) -> tuple[Any, int, str, int]:
+        """Returns a command's connection, reply slot, name and bytes in flight."""
 
 @final
 class Connections:

@@ -61,7 +61,7 @@ from riverbus.core.feeds.feeds import Feeds
 from riverbus.core.handlers import client_list
 from riverbus.core.handlers.scripting.leader import run_on_draft
 from riverbus.core.handlers.short_transactions import ShortTransactions
-from riverbus.core.handlers.table import BATCHED, HANDLERS
+from riverbus.core.handlers.table import BATCHED, BATCHED_READS, HANDLERS
 from riverbus.core.local.groups import Groups
 from riverbus.core.local.state import LocalState
 from riverbus.core.model.eviction import EVICTION_IN_DOUBT, Eviction
@@ -144,6 +144,7 @@ class Engine(CoreBase):
             settings.storage.reads,
             settings.origin,
             batched=BATCHED,
+            batched_reads=BATCHED_READS,
             short_transactions=ShortTransactions,
             others=OtherNodes(
                 self.peer_nodes,

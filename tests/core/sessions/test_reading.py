@@ -8,7 +8,7 @@ NO_SEQUENCES = "WATCH other"
 
 
 def batched_keys(node):
-    return [read.command.key for read in node.registry.batched]
+    return [read.key for batch in node.registry.batched for read in batch.commands]
 
 
 def test_a_batch_starts_once_the_writes_before_it_are_done(node, client):

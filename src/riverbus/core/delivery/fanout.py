@@ -258,8 +258,9 @@ class Fanout(FanoutBase):
         return 0 if subscribers is None else subscribers.count + subscribers.fed
 
     def subscriber_count(self, channel: bytes, shard: bool) -> int:
-        tables = (self._shards,) if shard else (self._channels, self._bus)
-        return sum(table[channel].count + table[channel].fed for table in tables if channel in table)
+        if shard:
+            return self.count_in("shard", channel)
+        return self.count_in("channel", channel) + self.count_in("bus", channel)
 
     def receiving(self, channels: Iterable[bytes]) -> Iterator[tuple[Key, list[Subscriber]]]:
         """Yields each subscription that receives one of these channels, as its catch-up cursor key and its sessions."""

@@ -10,14 +10,10 @@ operations, and KEYS reads the shards one after another. A SCAN cursor encodes t
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
 from functools import partial
-from operator import attrgetter
-from types import GeneratorType
-from typing import Any, Self
+from typing import Any
 
 from riverbus import commands, limits
-from riverbus._native import NotYet
 from riverbus.commands import FACTS, keys_of
 from riverbus.core.handlers.parts import (
     LOOKUP_US,
@@ -31,28 +27,17 @@ from riverbus.core.handlers.parts import (
     put_together,
     together,
 )
-from riverbus.core.handlers.read_batches import Read
 from riverbus.core.handlers.reads import read_shards
-from riverbus.core.local.state import keyspace_of, machine_of, read_time_ms
-from riverbus.core.loop.cold_reads import without_blocking
-from riverbus.core.loop.run_queue import RunQueue
-from riverbus.core.loop.steps import LazyArray, Steps, whole
+from riverbus.core.local.state import keyspace_of, machine_of, machines_of, read_time_ms
+from riverbus.core.loop.steps import Steps, whole
 from riverbus.core.model.refusals import CLAIM_TOO_LARGE, CROSS_SHARD, REPLY_TOO_LARGE
-from riverbus.core.ports.queries import KeyCount, LongRead
-from riverbus.core.sessions.long_replies import CHUNK_BYTES
-from riverbus.core.sessions.registry import Registry
+from riverbus.core.ports.queries import LongRead
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.writing import write_by_plan, write_to
-from riverbus.core.state.execute import LOCAL_READS
 from riverbus.core.state.scanning import all_keys, any_key, some_keys
 from riverbus.core.state.streams.deliveries import measure
-from riverbus.limits import BYTES_PER_US, READ_GROUP_BYTES_MAX, SCAN_KEYS_MAX, WRITE_ITEMS_MAX
-from riverbus.messages import BusError, ErrorReply, Reply
-
-_KEYS = attrgetter("channels")
-_SHORT_TASK_US = 100
-_NEED_PIPELINE = frozenset((GeneratorType, ErrorReply))
-_MAY_BE_LAZY = frozenset((LazyArray, commands.Pairs, dict))  # only the streaming encoder takes these from a task
+from riverbus.limits import READ_GROUP_BYTES_MAX, SCAN_KEYS_MAX, WRITE_ITEMS_MAX
+from riverbus.messages import Reply
 
 # --- of one shard -----------------------------------------------------------------------------------------------------
 
@@ -89,10 +74,10 @@ def read(session: Session, command: Any) -> Reply:
         command = command._replace(seed=new_seed(session.registry))
     parts = by_shard(session, command)
     touches = type(command) is commands.Exists and command.command == "touch"
-    return read_shards(session, sorted(parts), partial(_read_parts, session, command, parts), touches=touches)
+    return read_shards(session, sorted(parts), partial(read_parts, session, command, parts), touches=touches)
 
 
-def _read_parts(session: Session, command: Any, parts: dict[int, Any]) -> Reply:
+def read_parts(session: Session, command: Any, parts: dict[int, Any]) -> Reply:
     """Returns the reply to a read, or a task that makes it. `parts` has each shard's part of the command."""
     replies = [session.backend.query(shard, LongRead(part)) for shard, part in parts.items()]
     session.registry.queue.left -= len(keys_of(command)) - 1
@@ -100,68 +85,6 @@ def _read_parts(session: Session, command: Any, parts: dict[int, Any]) -> Reply:
     if type(command) is commands.MGet and sum([len(value) for value in reply if value]) > session.pipeline.room_bytes:
         return REPLY_TOO_LARGE
     return reply
-
-
-class KeyRead(Read):
-    """A read of keys in one shard, which is answered in a batch with those of other connections."""
-
-    __slots__ = ()
-
-    @classmethod
-    def answer_all(cls, registry: Registry, shards: Sequence[int], reads: list[Self], error: BusError | None) -> None:
-        """Answers the reads of one shard from its replica. Long, slow and failed ones go to their pipelines."""
-        [shard] = shards
-        backend = registry.backend
-        queue = registry.queue
-        volume = registry.reads.volume
-        space = keyspace_of(registry, shard)
-        now_ms = backend.time_ms(shard)
-        now = backend.time()
-        is_for_slowlog = 0 <= registry.settings.slow_usec <= (now - reads[0].began) * 1e6
-        is_usual = error is None and not is_for_slowlog
-        counters = registry.counters
-        latencies = counters.latencies
-        queue.left -= sum(map(len, map(_KEYS, reads))) - len(reads)  # the first key of each is paid for
-
-        def answer_short(unanswered: Iterator[Self]) -> Self | None:
-            """Answers reads, and returns the first that needs its pipeline."""
-            for read in unanswered:
-                if not is_usual or queue.left <= 0:
-                    return read
-                command = read.command
-                hits_before = counters.keyspace_hits
-                misses_before = counters.keyspace_misses
-                try:
-                    reply = LOCAL_READS[type(command)](space, command, now_ms)
-                    if type(reply) is GeneratorType:
-                        reply = _if_short(reply, queue)
-                except NotYet, OSError:
-                    pass
-                else:
-                    if type(reply) not in _NEED_PIPELINE and (size := read.answer(reply, CHUNK_BYTES, now, latencies)):
-                        queue.left -= size // BYTES_PER_US
-                        continue
-                counters.keyspace_hits, counters.keyspace_misses = hits_before, misses_before  # it is read again
-                return read
-            return None
-
-        answer_next = partial(answer_short, iter(reads))
-        while (read := without_blocking(volume, answer_next)) is not None:
-            if not read.session.is_closed:
-                produce = partial(_read_parts, read.session, read.command, {shard: read.command})
-                read.session.pipeline.answer_with(read.session.pipeline.adopt(read), produce, error)
-
-
-def _if_short(task: Steps, queue: RunQueue) -> Reply:
-    """Returns the reply of a read's task if that ends quickly. Otherwise returns the task, to be discarded."""
-    left_at_most = queue.left - _SHORT_TASK_US
-    try:
-        while queue.left > left_at_most and type(cost_us := next(task)) is int:
-            queue.left -= cost_us
-    except StopIteration as end:
-        if type(end.value) not in _MAY_BE_LAZY:
-            return end.value
-    return task
 
 
 # --- of several -------------------------------------------------------------------------------------------------------
@@ -219,12 +142,16 @@ def keys(session: Session, command: commands.Keys) -> Reply:
 
 
 def db_size(session: Session, command: commands.DbSize) -> Reply:
-    return read_shards(session, session.backend.view.shards, lambda: sum(_sizes(session, command.database)))
+    return read_shards(session, session.backend.view.shards, partial(count_keys, session, command))
+
+
+def count_keys(session: Session, command: commands.DbSize) -> int:
+    return sum(_sizes(session, command.database))
 
 
 def _sizes(session: Session, database: int) -> list[int]:
     """Returns how many keys of the database each shard has."""
-    return [session.backend.query(shard, KeyCount(database)) for shard in session.backend.view.shards]
+    return [machine.key_count_of(database) for machine in machines_of(session.registry)]
 
 
 def random_key(session: Session, command: commands.RandomKey) -> Reply:
@@ -248,32 +175,33 @@ def random_key(session: Session, command: commands.RandomKey) -> Reply:
 
 
 def scan(session: Session, command: commands.Scan) -> Reply:
-    """Handles SCAN, one shard after the other.
+    shards = session.backend.view.shards
+    return read_shards(session, shards[command.cursor % len(shards) :], partial(scan_page, session, command))
+
+
+def scan_page(session: Session, command: commands.Scan) -> Steps:
+    """Computes the reply to SCAN, which visits one shard after the other.
 
     The cursor is a shard's own cursor times the number of shards, plus the shard's number. 0 begins and ends.
 
     A call goes on into the next shards until it has examined as many keys as it may. So a few keys take one call, as
     on Redis.
     """
+    registry = session.registry
     shards = len(session.backend.view.shards)
-    first_inner, first = divmod(command.cursor, shards)
-    limit = min(command.limit, SCAN_KEYS_MAX)
-
-    def page() -> Steps:
-        found: list[Reply] = []
-        inner, room = first_inner, limit
-        for shard in range(first, shards):
-            size = session.backend.query(shard, KeyCount(command.database))
-            source = partial(keyspace_of, session.registry, shard)
-            part = command._replace(cursor=inner, limit=room)
-            next_inner, some = yield from some_keys(source, read_time_ms(session.registry, shard), part)
-            found += some
-            if next_inner:
-                return [b"%d" % (next_inner * shards + shard), found]
-            room = 0 if inner else room - size
-            if room <= 0:
-                return [b"%d" % ((shard + 1) % shards), found]
-            inner = 0
-        return [b"0", found]
-
-    return read_shards(session, range(first, shards), page)
+    inner, first = divmod(command.cursor, shards)
+    room = min(command.limit, SCAN_KEYS_MAX)
+    yield min(room, limits.SHORT_TASK_US)  # lets a batch hand a long scan over before any key is examined
+    found: list[Reply] = []
+    for shard in range(first, shards):
+        source = partial(keyspace_of, registry, shard)
+        part = commands.Scan(inner, command.pattern, room, command.type, command.database)
+        next_inner, some = yield from some_keys(source, read_time_ms(registry, shard), part)
+        found += some
+        if next_inner:
+            return [b"%d" % (next_inner * shards + shard), found]
+        room = 0 if inner else room - machines_of(registry)[shard].key_count_of(command.database)
+        if room <= 0:
+            return [b"%d" % ((shard + 1) % shards), found]
+        inner = 0
+    return [b"0", found]

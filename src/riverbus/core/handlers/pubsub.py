@@ -28,7 +28,13 @@ from riverbus.core.model import refusals
 from riverbus.core.model.rules import NONE
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.writing import write_to
-from riverbus.limits import DURABLE_TARGETS_MAX, QUANTUM_US, SUBSCRIBE_AT_ONCE_US, SUBSCRIPTIONS_PER_SESSION_MAX
+from riverbus.limits import (
+    DURABLE_TARGETS_MAX,
+    KEYS_PER_STEP,
+    QUANTUM_US,
+    SUBSCRIBE_AT_ONCE_US,
+    SUBSCRIPTIONS_PER_SESSION_MAX,
+)
 from riverbus.messages import ID_MIN, START_SEQ, ErrorReply, MessageId, Push, Reply, Several
 
 _SUBSCRIBED = {"channel": b"subscribe", "pattern": b"psubscribe", "shard": b"ssubscribe"}
@@ -274,8 +280,9 @@ def pubsub_numsub(session: Session, command: commands.PubsubNumsub) -> Reply:
         # Redis Cluster clients, such as Socket.IO's adapters, sum the counts of all nodes. The master already reports
         # the total, so a replica must report 0.
         return [item for channel in channels for item in (channel, 0)]
-    if not channels:
-        return []
+    if not channels or (len(channels) <= KEYS_PER_STEP and session.registry.is_only_node()):  # there is nobody to ask
+        count_here = session.registry.fanout.subscriber_count
+        return [item for channel in channels for item in (channel, count_here(channel, command.shard))]
     return _ask(session, cluster_query.Numsub(list(channels), command.shard), cluster_query.Counts, reply)
 
 

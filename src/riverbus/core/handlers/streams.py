@@ -9,22 +9,25 @@ The size of a reply is limited. If a reply would exceed the limit, the client re
 
 from __future__ import annotations
 
+from functools import partial
+
 from riverbus._native import Channel
 from riverbus.commands import BusLen, BusRead, ChannelRange, XRange
 from riverbus.core.handlers.reads import query, read_keys
 from riverbus.core.local.state import LocalState, machine_of
-from riverbus.core.loop.steps import LazyArray, streamed
+from riverbus.core.loop.steps import LazyArray, Steps, streamed
 from riverbus.core.ports.queries import ReadStream
 from riverbus.core.sessions.long_replies import CHUNK_BYTES
 from riverbus.core.sessions.session import Session
 from riverbus.core.state.channels.history import View, visible_length
-from riverbus.core.state.replies import WRONG_TYPE
+from riverbus.core.state.replies import ENTRY_BYTES, WRONG_TYPE
 from riverbus.core.state.streams.inspection import log_to_read
 from riverbus.messages import (
     SEQ_MAX,
     Entries,
     EntryRun,
     ErrorReply,
+    Message,
     MessageId,
     Reply,
 )
@@ -35,10 +38,12 @@ _new = tuple.__new__  # makes a named tuple in half the time
 
 
 def entries_of(session: Session, view: View, first: MessageId, last: MessageId, limit: int, reverse: bool) -> LazyArray:
-    return LazyArray(
-        chunk if isinstance(chunk, int) else [_new(EntryRun, (id_, kind, [body])) for id_, kind, body in chunk]
-        for chunk in view.pages(session.registry.reads.volume, first, last, limit, reverse)
-    )
+    pages = view.pages(session.registry.reads.volume, first, last, limit, reverse)
+    return LazyArray(page if isinstance(page, int) else _runs_of(page) for page in pages)
+
+
+def _runs_of(messages: list[Message]) -> list[Reply]:
+    return [_new(EntryRun, (id_, kind, [body])) for id_, kind, body in messages]
 
 
 def history_of(state: LocalState, name: bytes) -> View | ErrorReply | None:
@@ -66,22 +71,30 @@ def _channel_history(session: Session, name: bytes) -> View | None:
 
 
 def xrange(session: Session, command: XRange | ChannelRange) -> Reply:
+    return read_keys(session, (command.channel,), partial(read_range, session, command))
+
+
+def read_range(session: Session, command: XRange | ChannelRange) -> Reply | Steps:
+    """Returns the entries of a range if they are few and in memory, or else a task that reads them in steps."""
     name, first, last, limit, reverse = command
     is_of_channel = type(command) is ChannelRange
-
-    def produce() -> Reply:
-        if is_of_channel and limit == 0:
-            return []
-        state = session.registry.replicas
-        assert isinstance(state, LocalState)
-        view = _channel_history(session, name) if is_of_channel else history_of(state, name)
-        if not isinstance(view, View):
-            return view or []
-        if limit == 0:
-            return query(session, name, command)
-        return streamed(entries_of(session, view, first, last, limit or SEQ_MAX, reverse))
-
-    return read_keys(session, (name,), produce)
+    if is_of_channel and limit == 0:
+        return []
+    state = session.registry.replicas
+    assert isinstance(state, LocalState)
+    view = _channel_history(session, name) if is_of_channel else history_of(state, name)
+    if not isinstance(view, View):
+        return view or []
+    if limit == 0:
+        return query(session, name, command)
+    limit = limit or SEQ_MAX
+    found = view.maybe_short_range(session.registry.reads.volume, first, last, limit, reverse)
+    if found is not None:
+        size = sum([ENTRY_BYTES + len(message.body) for message in found])
+        if size <= min(CHUNK_BYTES, session.pipeline.room_bytes):
+            session.registry.queue.left -= len(found)
+            return _new(Entries, (tuple(_runs_of(found)),))
+    return streamed(entries_of(session, view, first, last, limit, reverse))
 
 
 def bus_len(session: Session, command: BusLen) -> Reply:

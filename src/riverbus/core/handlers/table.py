@@ -35,9 +35,10 @@ from riverbus.core.handlers import (
     writers,
 )
 from riverbus.core.handlers.parts import SEEDED
+from riverbus.core.handlers.read_batches import PRODUCERS, start_reads
 from riverbus.core.handlers.scripting.sequence import CommandSequence
 from riverbus.core.sessions.pipeline import Handler
-from riverbus.core.sessions.registry import Batched
+from riverbus.core.sessions.registry import Batched, BatchedReads
 
 FAMILIES = (
     connection,
@@ -94,4 +95,5 @@ HANDLERS |= {kind: _usual(facts.order) for kind, facts in FACTS.items() if kind 
 BATCHED: dict[type, type[Batched]] = {XRead: tails.TailReader, XReadGroup: groups.GroupRead}
 BATCHED[Eval] = CommandSequence
 BATCHED |= dict.fromkeys((PopFirst, ListMove), pops.BlockingPop)
-BATCHED |= {kind: keys.KeyRead for kind, handler in HANDLERS.items() if handler is keys.read and kind not in SEEDED}
+_KEY_READS = {kind for kind, handler in HANDLERS.items() if handler is keys.read} - SEEDED
+BATCHED_READS = BatchedReads(frozenset(_KEY_READS | PRODUCERS.keys()), start_reads)

@@ -20,7 +20,6 @@ from riverbus._native import Channel, Excerpt, NotYet
 from riverbus.commands import NEWEST, Pairs, XRead
 from riverbus.core.delivery.replies import error_reply
 from riverbus.core.handlers.blocking import BlockingCommand
-from riverbus.core.handlers.read_batches import Read
 from riverbus.core.handlers.reads import read_shards
 from riverbus.core.handlers.streams import entries_of
 from riverbus.core.local.state import LocalState, machine_of
@@ -228,7 +227,7 @@ def _lazy(session: Session, frozen: list[_Tail], limit: int) -> Pairs:
     return Pairs(tuple((name, entries_of(session, view, at.next(), ID_MAX, limit, False)) for name, view, at in frozen))
 
 
-class TailReader(BlockingCommand, Read):
+class TailReader(BlockingCommand):
     """An XREAD BLOCK, from its start until its reply."""
 
     __slots__ = ("_starts",)
@@ -240,9 +239,25 @@ class TailReader(BlockingCommand, Read):
         return command.block_ms is not None
 
     @classmethod
-    def answer_all(cls, registry: Registry, shards: Sequence[int], reads: list[Self], error: BusError | None) -> None:
+    def start_all(cls, registry: Registry, batch: list[Self]) -> None:
+        """Requests one read index for all readers of the same shards."""
+        registry.batched.update(dict.fromkeys(batch))
+        backend, by_shards = registry.backend, dict[tuple[int, ...], list[Self]]()
+        if len(backend.view.shards) == 1:
+            by_shards[0,] = batch
+        else:
+            for reader in batch:
+                by_shards.setdefault(tuple(map(backend.shard_of, reader.channels)), []).append(reader)
+        # A batch that starts from a backlog has only one reader.
+        await_read_index = batch[0].session.pipeline.await_read_index or backend.await_read_index
+        for shards, some in by_shards.items():
+            await_read_index(shards, partial(cls._on_index, registry, shards, some))
+
+    @staticmethod
+    def _on_index(registry: Registry, shards: Sequence[int], readers: list[TailReader], error: BusError | None) -> None:
         times = {shard: registry.backend.time_ms(shard) for shard in shards}
-        for reader in reads:
+        for reader in readers:
+            registry.batched.pop(reader, None)
             session, command, reader._starts = reader.session, reader.command, ()
             if session.is_closed:
                 continue

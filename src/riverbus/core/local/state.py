@@ -333,7 +333,7 @@ ANSWERS: dict[type, Callable[[StateMachine, Any, int], object]] = {
     queries.StreamLastId: lambda machine, query, _: machine.last_id(machine.store.log_name(query.key)),
     queries.ReadStream: lambda machine, it, now_ms: read_page(machine.keyspace, it, max(now_ms, machine.time_ms)),
     queries.LeaseHolders: _lease_holders,
-    queries.KeyCount: lambda machine, query, _: machine.database_sizes().get(query.database, (0, 0))[0],
+    queries.KeyCount: lambda machine, query, _: machine.key_count_of(query.database),
     queries.LatestRules: lambda machine, *_: machine.rules,
     queries.CursorCount: lambda machine, query, _: len(machine.keyspace.tables.cursors.names.get(query.owner, ())),
     queries.ResumePosition: lambda machine, query, _: machine.keyspace.tables.web_clients.offsets.find(query.name),

@@ -730,15 +730,18 @@ class Pipeline:
         """
         if (pending := batched.pending) is None:
             pending = batched.pending = PendingReply(self, batched.order, 1, 0, batched.name, slot=batched.slot)
-            pending.charge_bytes = batched.charge_bytes
             pending.began = batched.began
-            self._pending[pending] = None
+            self.take_over(pending)
             if batched.is_alone:
                 self._exclusive = pending
                 self._waiting = batched.command
             else:
                 pending.asked = batched.command
         return pending
+
+    def take_over(self, pending: PendingReply) -> None:
+        """Becomes responsible for a command that is already in flight, and whose reply slot is reserved."""
+        self._pending[pending] = None
 
     def answer(self, reply: Reply) -> None:
         """Sends the current command's reply to the client, or to the enclosing EXEC. An error reply is also counted."""

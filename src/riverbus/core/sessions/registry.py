@@ -26,12 +26,13 @@ from collections import defaultdict
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import chain, compress, islice
-from typing import TYPE_CHECKING, ClassVar, Self
+from typing import TYPE_CHECKING, ClassVar, NamedTuple, Protocol, Self
 
 from riverbus import limits
-from riverbus._native import ReadBase
+from riverbus._native import ReadBase, Tickets
 from riverbus.commands import (
     FACTS,
+    LISTINGS,
     PUBLISH_NAMES,
     Command,
     Eval,
@@ -109,8 +110,26 @@ class Batched(ReadBase):
     def start_all(cls, registry: Registry, batch: list[Self]) -> None:
         """Starts a batch of commands of this kind.
 
-        The commands belong to different connections, except that one connection may contribute several reads in order.
+        The commands belong to different connections.
         """
+
+    def unbatch(self) -> None:
+        if not self.session.is_closed:
+            self.session.pipeline.adopt(self)
+
+
+class InBatch(Protocol):
+    """Commands in flight that their pipelines do not know."""
+
+    def unbatch(self) -> None:
+        """Hands the commands to their pipelines."""
+
+
+class BatchedReads(NamedTuple):
+    """The types of reads that share a read index, and the function that starts a batch (handlers/read_batches.py)."""
+
+    types: frozenset[type]
+    start: Callable[[Registry, list[Command], Tickets], None]
 
 
 class Registry(Delivery):
@@ -129,6 +148,7 @@ class Registry(Delivery):
         *,
         direct: Iterable[type] | None = None,
         batched: Mapping[type, type[Batched]] | None = None,
+        batched_reads: BatchedReads | None = None,
         short_transactions: Callable[[Registry], TransactionBatch] | None = None,
         prefetcher: WritePrefetch | None = None,
         others: OtherNodes = NO_OTHER_NODES,
@@ -136,11 +156,11 @@ class Registry(Delivery):
         """Creates a registry without sessions.
 
         Commands of the `direct` types (by default, all types) may bypass the pipeline. Commands of the types in
-        `batched` are started in batches.
+        `batched` and `batched_reads` are started in batches.
         """
         super().__init__(backend, reads)
         self.handlers = handlers  # by command type; see core/handlers/table.py
-        self.batched: dict[Batched, None] = {}  # batched commands that are waiting for a read index or for the log
+        self.batched: dict[InBatch, None] = {}  # batched commands that are waiting for a read index or for the log
         self.replicas = replicas  # None in a gateway. Handlers use more of this object (core/local/state.py)
         self.prefetcher = prefetcher  # None while all history is in memory and no entry spans turns
         self.short_transactions = short_transactions  # creates a `TransactionBatch`; None in a gateway
@@ -173,9 +193,11 @@ class Registry(Delivery):
         self.seeds = 0  # how many random numbers commands have used
         self._first_id = first_client_id(origin)
         self.ids = itertools.count(self._first_id)
+        self._batched_reads = batched_reads
         self._take_directly(handlers if direct is None else direct, batched or {}, FREE if direct is None else ())
         self.gateways = Gateways(self, self.slowlog)
         self.cluster_broadcast = ClusterBroadcast(self, self.gateways.lost_edges, others)
+        self.is_only_node = others.is_only_node  # always False in a gateway
         self.access_lease = AccessLease(backend, others.is_only_node)
         self.confirmations = Confirmations(
             self, self.ask_node, self.cluster_broadcast, self.gateways, self.access_lease, others
@@ -212,14 +234,14 @@ class Registry(Delivery):
         These are the plain writes, the reads and the `free` commands among `types`, and the types for which `kinds`
         names a batch class.
         """
-        if len(self.backend.view.shards) > 1:  # a read of several keys may have to be split
-            kinds = {each: kind for each, kind in kinds.items() if kind.takes or not hasattr(each, "keys")}
+        read_types = frozenset() if self._batched_reads is None else self._batched_reads.types
+        if len(self.backend.view.shards) > 1:  # a read of several keys, or of all keys, may have to be split
+            read_types = frozenset(each for each in read_types if not hasattr(each, "keys") and each not in LISTINGS)
+        self._read_names = {each: FACTS[each].name for each in read_types}
         self._kinds = kinds
         facts = {each: FACTS[each] for each in types}
         writes = [(each, it.is_plain, it.name) for each, it in facts.items() if it.is_plain]
         reads = [each for each, it in facts.items() if it.order is _READ and it.order_of is None]
-        # Read types whose batches accept every command, and which can therefore also be batched from within a pipeline.
-        self._read_kinds = {each: kinds[each] for each in reads if each in kinds and kinds[each].takes is None}
         blocking_writes = [each for each in kinds if each not in reads]
         reads += [each for each in facts if each in free]
         self.connections.set_kinds(writes, reads, blocking_writes, Publish, PUBLISH_NAMES)
@@ -268,86 +290,97 @@ class Registry(Delivery):
         the Rust extension has not.
         """
         batches: dict[type[Batched], list[Batched]] = defaultdict(list)
+        reads: list[Command] = []
+        tickets = Tickets()
         claimed = self.blocked.claims.newest
-        kinds = self._kinds
-        last_batched = checked = None
+        read_names = self._read_names
+        last_reader = checked = None
         for session, asked in zip(senders, commands, strict=True):
             if session is not checked:  # an earlier command may have changed it since the Rust extension checked it
                 checked = session
                 is_ready = session.is_direct and not session.is_alone and session not in left
+                database = session.database
+                has_checks = bool(claimed) or session.rights is not None
+            command = in_database(asked, database) if database else asked
+            must_wait = not is_ready or (has_checks and self._is_held(session, asked, command))
+            if not must_wait and (read_name := read_names.get(type(asked))) is not None:
+                tickets.add_read(session, command, read_name)
+                reads.append(command)
+                last_reader = session
+                continue
+
             facts = FACTS[type(asked)]
-            command = in_database(asked, session.database) if session.database else asked
-            kind = kinds.get(type(asked))
+            kind = self._kinds.get(type(asked))
             if kind is not None and kind.takes is not None and not kind.takes(session, command):
                 kind = None
-
-            if not is_ready or (kind is None and self.queue.left <= 0):
+            if must_wait or (kind is None and self.queue.left <= 0):
                 must_wait = True
             elif facts.order is _READ:
-                must_wait = kind is not None and kind.is_alone and session.reads_in_flight > 0
-                if claimed and not claimed.keys().isdisjoint(touched_by(command)):
-                    must_wait = True
+                must_wait = kind is not None and session.reads_in_flight > 0
             elif type(asked) in FREE:
-                must_wait = session.protocol == 3 and type(asked) in AFTER_MESSAGES and session.is_subscriber
+                must_wait = type(asked) in AFTER_MESSAGES and session.protocol == 3 and session.is_subscriber
                 must_wait |= session.reply_bytes > limits.OUTBOX_HIGH_BYTES
             else:
                 must_wait = kind is None or bool(self.backend.view.full_shards)
 
-            if must_wait or (session.rights is not None and not is_allowed_now(session, asked)):
+            if must_wait:
                 left.setdefault(session, []).append(asked)
                 is_ready = False
             elif kind is not None:
                 name = facts.name if isinstance(facts.name, str) else facts.name(command)
+                self.counters.commands[name] += 1
                 batches[kind].append(kind(session, command, name, facts.keys_of(command)))
-                last_batched = session
                 is_ready = not kind.is_alone
             else:
-                if session is last_batched and facts.order is _READ:  # it must not overtake its connection's reads
-                    self._start_batches(batches)
-                    last_batched = None
+                if session is last_reader and facts.order is _READ:  # it must not overtake its connection's reads
+                    self._start_reads(reads, tickets)
+                    reads, tickets, last_reader = [], Tickets(), None
                 session.pipeline.run(facts, command)
                 checked = None
-        self._start_batches(batches)
+        if reads:
+            self._start_reads(reads, tickets)
+        for kind, batch in batches.items():
+            kind.start_all(self, batch)
+
+    def _is_held(self, session: Session, asked: Command, command: Command) -> bool:
+        """True if a read would overtake a blocked client's pop, or if only the pipeline can judge the permissions."""
+        claimed = self.blocked.claims.newest
+        if claimed and FACTS[type(asked)].order is _READ and not claimed.keys().isdisjoint(touched_by(command)):
+            return True
+        return session.rights is not None and not is_allowed_now(session, asked)
 
     def start_reads(self, session: Session, first: Command, behind: Sequence[Command], at: int) -> int:
-        """Starts `first` in one batch with the reads of the same kind from `behind[at]` on, as far as they may start.
+        """Starts `first` in one batch with the reads from `behind[at]` on, as far as they may start.
 
         Returns the number of commands started. Every other command is left to its handler, including a lone read and a
         rejected read. `first` has already passed the start rule (pipeline.py), so the rows that concern the whole
         connection need not be checked again.
         """
-        kinds = self._read_kinds
-        kind = kinds.get(type(first))
+        names = self._read_names
         has_plain_reads = session.tracking is None and NO_TOUCH not in session.flags
-        if kind is None or kinds.get(type(behind[at])) is not kind or not has_plain_reads:
+        if type(first) not in names or type(behind[at]) not in names or not has_plain_reads:
             return 0
         queue = self.queue
-        claimed = self.blocked.claims.newest.keys()
-        batch = []
+        has_checks = bool(self.blocked.claims.newest) or session.rights is not None
+        reads: list[Command] = []
+        tickets = Tickets()
         for asked in chain([first], islice(behind, at, None)):
-            if kinds.get(type(asked)) is not kind or queue.left <= 0:
+            if type(asked) not in names or queue.left <= 0 or not session.may_start(_READ):
                 break
-            facts = FACTS[type(asked)]
             command = in_database(asked, session.database) if session.database else asked
-            keys = facts.keys_of(command)
-            must_wait = not session.may_start(_READ) or not claimed.isdisjoint(keys)
-            if must_wait or (session.rights is not None and not is_allowed_now(session, asked)):
+            if has_checks and self._is_held(session, asked, command):
                 break
-            name = facts.name if isinstance(facts.name, str) else facts.name(command)
-            batch.append(kind(session, command, name, keys))
-            queue.left -= facts.cost_us
-        if batch:
-            self._start_batches({kind: batch})
-        return len(batch)
+            tickets.add_read(session, command, names[type(asked)])
+            reads.append(command)
+            queue.left -= FACTS[type(asked)].cost_us
+        if reads:
+            self._start_reads(reads, tickets)
+        return len(reads)
 
-    def _start_batches(self, batches: dict[type[Batched], list[Batched]]) -> None:
-        """Starts a batch of each kind, counts its commands in the statistics, and empties `batches`."""
-        counts = self.counters.commands
-        for kind, batch in batches.items():
-            for each in batch:
-                counts[each.name] += 1
-            kind.start_all(self, batch)
-        batches.clear()
+    def _start_reads(self, reads: list[Command], tickets: Tickets) -> None:
+        assert self._batched_reads is not None
+        self.counters.count_calls(tickets.counts_by_name())
+        self._batched_reads.start(self, reads, tickets)
 
     def open_sequence(self, session: Session, first: Command) -> None:
         """Starts a sequence (sequencing.py) whose first command is not a script. Sequences use the script path."""
@@ -447,8 +480,7 @@ class Registry(Delivery):
     def unbatch(self) -> None:
         """Moves all batched commands in flight to their pipelines, where their permissions can be checked again."""
         for each in self.batched:
-            if not each.session.is_closed:
-                each.session.pipeline.adopt(each)
+            each.unbatch()
         self.batched.clear()
 
     # --- the end of a turn ------------------------------------------------------------------------------------------

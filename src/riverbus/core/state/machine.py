@@ -338,6 +338,9 @@ class StateMachine:
         """
         return self._sizes_before if self.store.is_midway else self.keyspace.database_sizes()
 
+    def key_count_of(self, database: int) -> int:
+        return self.database_sizes().get(database, (0, 0))[0]
+
     @property
     def key_count(self) -> int:
         return self.keyspace.count - sum(flush.keys for flush in self.store.database_flushes.values())

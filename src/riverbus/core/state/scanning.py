@@ -21,7 +21,7 @@ from typing import Generic, TypeVar
 
 from riverbus import limits
 from riverbus._native import Channel, catalog_partition
-from riverbus.commands import APART_PREFIX, Keys, ListKeys, RandomKey, Scan, name_in_database, stored_name
+from riverbus.commands import APART_PREFIX, OTHERS, Keys, ListKeys, RandomKey, Scan, name_in_database, stored_name
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Steps, Task, slices
 from riverbus.core.model.glob import Glob, literal_start
@@ -213,8 +213,12 @@ class Selection:
     def among(self, keys: Sequence[Key]) -> Task[Listed]:
         """Returns the selected ones of these keys, as they are in its first step."""
         start, excluded = self._start, self._excluded
-        living = [key for key in keys if not NO_EXPIRY < key.expire_ms <= self._now_ms]
-        listed = {key.name: key for key in living if key.name.startswith(start) and not key.name.startswith(excluded)}
+        listed = {
+            name: key
+            for key in keys
+            if not NO_EXPIRY < key.expire_ms <= self._now_ms and (name := key.name).startswith(start)
+            if not (name.startswith(OTHERS) and name.startswith(excluded))  # the first test is the cheaper one
+        }
         yield len(keys)
         if self._glob is None:
             return listed

@@ -120,7 +120,7 @@ PUBSUB: list[CommandRow] = [
                 "Shard channels with subscribers.", "[<pattern>]"),
         _pubsub(Arguments(commands.PubsubNumsub, rest=bytes, shard=True), "pubsub loading stale", "7.0.0",
                 "O(N) over the channels asked for", "Subscribers of shard channels.", "[<shardchannel> ...]"),
-    ]),
+    ], layout="_ keys"),
 ]
 
 BUS: list[CommandRow] = [

@@ -124,7 +124,9 @@ class PayloadReader(ByteCursor):
 
     def string(self) -> Task[bytes]:
         """Reads a string in any of its forms. Raises Damaged and TooLarge."""
-        first = self.byte()
+        [first] = self.take(1)
+        if first < _LENGTH_14:  # the usual case
+            return self.take(first)
         if first in _INTEGER_BYTES:
             return b"%d" % self.signed(_INTEGER_BYTES[first])
         if first != _COMPRESSED:

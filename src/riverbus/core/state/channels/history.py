@@ -70,6 +70,17 @@ class View(msgspec.Struct, frozen=True, gc=False):
         """Returns the oldest `count` messages from `first` to `last`, or with `reverse` the newest, newest first."""
         return read_range(self.channel, self.cut_ms, first, last, count, reverse)
 
+    def maybe_short_range(
+        self, volume: Volume, first: MessageId, last: MessageId, limit: int, reverse: bool
+    ) -> list[Message] | None:
+        """Returns the messages of a range, or None if they need the disk or may need several `pages`."""
+        if min(limit, self.channel.length) > entries_per_quantum(self.body_bytes):
+            return None
+        try:
+            return without_blocking(volume, partial(read_range, self.channel, self.cut_ms, first, last, limit, reverse))
+        except NotYet:
+            return None
+
     def chunk(self, first: MessageId, last: MessageId, reverse: bool) -> list[Message]:
         """Returns a range's messages up to the end of one chunk. Unlike a count, that bounds their bytes."""
         first = max(first, MessageId(self.cut_ms + 1, 0))

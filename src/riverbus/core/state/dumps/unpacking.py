@@ -111,13 +111,13 @@ def _in_parts(items: Items) -> Iterator[tuple[list[DumpedItem], int] | int]:
 
 def _counted_size(item: DumpedItem | float) -> int:
     """Returns the size that an item counts. Raises Unsupported if one of its strings is too long."""
+    if type(item) is bytes:  # cheaper than a class pattern
+        return limits.RESTORE_ELEMENT_BYTES + _length(item, limits.VALUE_BYTES_MAX, "a string")
     match item:
-        case bytes():
-            return limits.RESTORE_ELEMENT_BYTES + _length(item, limits.VALUE_BYTES_MAX, "a string")
-        case float():
-            return limits.RESTORE_ELEMENT_BYTES
         case (name, value):
             return _counted_size(name) + _counted_size(value)
+        case float():
+            return limits.RESTORE_ELEMENT_BYTES
         case commands.DumpedEntry():
             return limits.RESTORE_ELEMENT_BYTES + _length(item.body, limits.FIELDS_BYTES_MAX, "an entry")
         case commands.DumpedGroup() | commands.DumpedConsumer():

@@ -123,17 +123,15 @@ def _span(access: BitAccess) -> tuple[int, int, int]:
 
 def _reach(command: SetBits) -> int:
     """Returns the bytes that a string needs for all bit fields that the command writes."""
-    return max((_span(access)[1] for access in command.accesses if access.verb != "get"), default=0)
-
-
-def _lowest(access: BitAccess) -> int:
-    return -(1 << access.width - 1) if access.is_signed else 0
+    ends = [access.offset + access.width for access in command.accesses if access.verb != "get"]
+    return (max(ends) + 7) // 8 if ends else 0
 
 
 def _wrapped(access: BitAccess, number: int) -> int:
     """Wraps a number around into the range of the bit field."""
-    lowest = _lowest(access)
-    return lowest + (number - lowest) % (1 << access.width)
+    values = 1 << access.width
+    number %= values
+    return number - values if access.is_signed and 2 * number >= values else number
 
 
 def _field(key: StringKey, access: BitAccess) -> int:
@@ -153,7 +151,8 @@ def _fitted(access: BitAccess, old: int) -> int | None:
         return wrapped
     if access.overflow == "fail":
         return None
-    return _lowest(access) + (0 if number < wrapped else (1 << access.width) - 1)
+    lowest = -(1 << access.width - 1) if access.is_signed else 0
+    return lowest + (0 if number < wrapped else (1 << access.width) - 1)
 
 
 # --- reads ------------------------------------------------------------------------------------------------------------
