@@ -192,7 +192,11 @@ def value_of(space: BaseKeyspace, command: commands.HGet | commands.ZScore, now_
 
 def values_of(space: BaseKeyspace, command: commands.HMGet | commands.ZMScore, now_ms: int) -> Reply:
     table = table_of(space, command.key, _KINDS[type(command)], now_ms)
-    return table if isinstance(table, ErrorReply) else gathered(map(table.frozen().get, command[1]))
+    if isinstance(table, ErrorReply):
+        return table
+    names = command[1]
+    is_one_chunk = len(names) <= CHUNK_ELEMENTS and len(names) * table.size < ELEMENT_CHUNK_BYTES
+    return list(map(table.get, names)) if is_one_chunk else gathered(map(table.frozen().get, names))
 
 
 def random_picks(

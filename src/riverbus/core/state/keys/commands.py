@@ -44,7 +44,7 @@ _FLOAT_MAX = Decimal("1e308")
 
 def exists(space: BaseKeyspace, command: commands.Exists, now_ms: int) -> Reply:
     look_up = space.use if command.command == "touch" else space.inspect
-    return sum(look_up(name, now_ms) is not None for name in command.keys)
+    return sum([look_up(name, now_ms) is not None for name in command.keys])
 
 
 def type_(space: BaseKeyspace, command: commands.Type, now_ms: int) -> Reply:
@@ -408,10 +408,11 @@ def mset(space: BaseKeyspace, command: commands.MSet) -> Reply:
     if command.command == "msetnx" and any(space.take(name) is not None for name in command.keys):
         return 0
     memory = sum(map(len, (*command.keys, *command.values))) + KEY_COST * len(command.keys)
-    replaced = map(space.see, command.keys, repeat(space.entry.time_ms - space.entry.lag_ms))
-    adds_nothing = all(map(space.fits_in_place, replaced, command.values))
-    if not (adds_nothing and len(set(command.keys)) == len(command.keys)) and not space.admits(memory):
-        return replies.OUT_OF_MEMORY
+    if memory > space.store.room:
+        replaced = map(space.see, command.keys, repeat(space.entry.time_ms - space.entry.lag_ms))
+        adds_nothing = all(map(space.fits_in_place, replaced, command.values))
+        if not (adds_nothing and len(set(command.keys)) == len(command.keys)) and not space.admits(memory):
+            return replies.OUT_OF_MEMORY
     space.work += len(command.keys)
     for name, value in zip(command.keys, command.values, strict=False):
         set_(space, commands.SetString(name, value))
