@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from xxhash import xxh3_128_digest
 
 from riverbus._native import Channel, Run
-from riverbus.commands import XAdd
+from riverbus.commands import APART_PREFIX, XAdd
 from riverbus.core.model.levels import DERIVED_NODES, STREAM_ORIGINS
 from riverbus.core.state import replies
 from riverbus.core.state.channels.history import Id
@@ -40,10 +40,11 @@ def open_channel(
     determines the new IDs.
     """
     store = space.store
-    if store.may_have_apart:
-        channel = _log_for(space, name, channel, kind)
-    key = None if channel is None else channel.stream
     may_be_deleted = space.flushed or store.hidden or store.database_flushes
+    if store.may_have_apart:
+        apart = store.get(APART_PREFIX + name) if kind == XADD and not may_be_deleted else None
+        channel = apart if apart is not None and apart.stream is not None else _log_for(space, name, channel, kind)
+    key = None if channel is None else channel.stream
     if key is not None and (may_be_deleted or NO_EXPIRY < key.expire_ms <= space.entry.time_ms):
         key = key if space.take(name) is key else None
     if key is None and kind != XADD:
@@ -148,14 +149,18 @@ def xadd(space: BaseKeyspace, command: XAdd) -> Reply:
     store = space.store
     now_ms = space.entry.time_ms
 
-    channel = store.get(name)
-    key = None if channel is None else channel.stream
+    channel = store.get(APART_PREFIX + name) if store.may_have_apart else None
+    if channel is None or (key := channel.stream) is None:
+        channel = store.get(name)
+        key = None if channel is None else channel.stream
     may_be_deleted = space.flushed or store.hidden or store.database_flushes
     if key is None or may_be_deleted or NO_EXPIRY < key.expire_ms <= now_ms:
         taken = _take_stream(space, name, channel, no_mkstream)
         if taken is None or isinstance(taken, ErrorReply):
             return taken
         key, channel = taken
+    else:
+        key.used_at = space.uses.clock.now
     if producer is not None and (answer := _duplicate_or_refusal(space, key, producer, command)) is not None:
         return answer
     if space.store.clock.ahead_ms and chosen_id is None and (chosen_id := _id_of_day(space, key, channel)) is not None:
