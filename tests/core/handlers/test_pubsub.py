@@ -135,6 +135,12 @@ def test_pubsub_counts_the_whole_cluster(make_node, node: FakeNode, client: Fake
     assert client.do(PubsubNumpat()) == 2
 
 
+def test_a_node_without_peers_counts_subscribers_without_asking(node: FakeNode, client: FakeClient) -> None:
+    node.connect().do(Subscribe("channel", (b"a",)), Subscribe("shard", (b"s",)), BusSubscribe(b"a", None))
+    client.send(PubsubNumsub((b"a", b"s"), False), PubsubNumsub((b"a", b"s"), True))
+    assert (client.read(), node.questions) == ([[b"a", 2, b"s", 0], [b"a", 0, b"s", 1]], [])
+
+
 def test_questions_and_answers_that_make_no_sense_are_left_out(node: FakeNode) -> None:
     given: list[bytes] = []
     for question in (b"", b"\x81\xa4type\xa3Odd", cluster_query.encode(cluster_query.Numsub([b"c"], False))):

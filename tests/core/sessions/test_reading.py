@@ -1,8 +1,12 @@
-"""Reads that start from a pipeline as a batch keep the start rule. tests/runtime/test_calls.py counts the gain."""
+"""Batched reads keep the start rule, and answer as they would alone. tests/runtime/test_calls.py counts the gain."""
+
+import pytest
 
 from riverbus import limits
-from tests.core.fakes import ask, error_text
+from riverbus.core.model.rules import Rules
+from tests.core.fakes import FakeNode, ask, error_text
 from tests.core.sessions.test_receive import receive
+from tests.core.sessions.test_rights import user
 
 NO_SEQUENCES = "WATCH other"
 
@@ -17,7 +21,8 @@ def test_a_batch_starts_once_the_writes_before_it_are_done(node, client):
     assert batched_keys(node) == []
     node.commit()
     node.end_turn()
-    assert batched_keys(node) == [b"a", b"b", b"k", b"a"]
+    first_shard = node.shard_of(b"a")  # each shard has a batch of its own
+    assert batched_keys(node) == sorted([b"a", b"b", b"k", b"a"], key=lambda key: node.shard_of(key) != first_shard)
     assert client.do() == [b"OK", None, 0, b"v", None]
 
 
@@ -53,3 +58,49 @@ def test_each_read_of_a_tracking_client_is_tracked(node):
     assert client.do() == [None] * 3
     ask(node.connect(), "SET b v")
     assert client.read() == [[b"invalidate", [b"b"]]]
+
+
+# Short reads, with errors and long replies between them, which the pipeline takes over.
+MIXED_READS = [
+    *("GET a", "DBSIZE", "GET list", "SCAN 0 COUNT 5", "XRANGE short - +", "GET large", "XREVRANGE short + - COUNT 1"),
+    *("XRANGE long - +", "XRANGE a - +", "GET missing", "SCAN 0 COUNT 1000", "XRANGE heavy - +", "LRANGE list 0 -1"),
+]
+
+
+@pytest.mark.parametrize("database", [0, 3])
+@pytest.mark.parametrize("shards", [1, 2])
+def test_batched_reads_are_answered_and_counted_like_lone_reads(shards, database):
+    def replies_and_counts(is_batched):
+        node = FakeNode(Rules(), shards=shards)
+        client = node.connect()
+        for line in (f"SELECT {database}", "SET a 1", "RPUSH list x y", f"SET large {'v' * 300_000}"):
+            ask(client, line)
+        for name, count, value in (("short", 2, "v"), ("long", 1300, "v"), ("heavy", 1, "v" * 300_000)):
+            receive(node, (client, *[f"XADD {name} {at + 1}-0 f {value}" for at in range(count)]))
+            client.do()
+            assert ask(client, f"XLEN {name}") == count
+        if is_batched:
+            assert receive(node, (client, *MIXED_READS)) == []
+            replies = client.do()
+        else:
+            replies = [ask(client, line) for line in MIXED_READS]
+        counters = node.registry.counters
+        timed = {name: sum(latency.counts) for name, latency in counters.latencies.items()}
+        return list(map(repr, replies)), counters.commands, timed, counters.failed, counters.keyspace_hits
+
+    assert replies_and_counts(is_batched=True) == replies_and_counts(is_batched=False)
+
+
+@pytest.mark.parametrize("read", ["GET a", "XRANGE x - +", "SCAN 0", "DBSIZE"])
+def test_a_batched_read_is_denied_if_its_user_loses_the_right_meanwhile(node, client, read):
+    ask(client, "SET a 1")
+    ask(client, "XADD x 1-1 f v")
+    bob = user(node, "~* &* +@all")
+    receive(node, (bob, read, "STRLEN a"))
+    batched = [command for batch in node.registry.batched for command in batch.commands]
+    assert len(batched) == 2 or len(node.machines) > 1, "only listings of several shards stay out of a batch"
+    waiting_reads, node.waiting_reads = node.waiting_reads, []
+    assert ask(client, f"ACL SETUSER {bob.session.user} -{read.split()[0]}") == b"OK"
+    node.waiting_reads = waiting_reads
+    denied, length = bob.do()
+    assert (error_text(denied)[:6], length) == ("NOPERM", 1)

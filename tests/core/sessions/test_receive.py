@@ -90,6 +90,7 @@ LINES = st.sampled_from(
     [
         *("SET @1 v", "INCR @1", "APPEND @2 1", "DEL @1", "RPUSH @2 x", "EXPIRE @1 100", "PUBLISH @3 x"),
         *("GET @1", "GET @2", "LLEN @2", "MGET @1 @2", "EXISTS @1", "XREAD COUNT 1 STREAMS @4 0"),
+        *("XADD @4 7-* f v", "XRANGE @4 - +", "XREVRANGE @2 + -"),
         *("PING", "SELECT 1", "SELECT 0", "MULTI", "EXEC", "CLIENT REPLY SKIP", "LPOP @2", "SET forbidden 1"),
     ]
 )
