@@ -129,6 +129,7 @@ def test_a_long_subscribe_keeps_the_order_of_its_connection_and_lets_others_in_b
 
 def test_pipelined_questions_to_the_cluster_take_several_turns(make_node) -> None:
     node = make_node()
+    node.peers = [make_node()]
     client = node.connect()
     client.send(*[PubsubNumsub((b"c",), False)] * limits.COMMANDS_PER_TURN)
     assert 0 < len(node.questions) < limits.COMMANDS_PER_TURN / 2

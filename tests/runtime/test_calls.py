@@ -19,6 +19,7 @@ from tests.runtime.call_counts import BUDGETS, COUNTS
 
 ABOVE_MAX, BELOW_MAX = 0.03, 0.1  # of a budget; versions of Python and of libraries differ a little
 LEVEL_CHECKS_MAX = 1.2  # calls for a message: one of its own, and its share of those for batches
+DRAFT_BUDGETS = {"GET behind SET": 19.6}  # logged sequences need level 15, so the level before runs these on a draft
 RENEW = "`python -m tests.runtime.call_counts` renews the budgets"
 
 
@@ -36,10 +37,10 @@ async def test_a_load_stays_close_to_its_budget(name: str) -> None:
 @pytest.mark.virtual_time
 @pytest.mark.parametrize("name", [name if name == "rooms" else variation(name) for name in COUNTS])
 async def test_a_load_costs_only_a_check_more_before_finalize(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    of_newest_level = json.loads(BUDGETS.read_text())[name]
+    budget = (json.loads(BUDGETS.read_text()) | DRAFT_BUDGETS)[name]
     for founder in (driver, links):
         monkeypatch.setattr(founder, "LEVEL", SERVED_MIN)
     count, calls = await COUNTS[name]()
     only_reads = name in ("GET", "GET behind EXISTS")
     assert only_reads or (refusal_at.__module__, refusal_at.__name__) in calls, "the level is not the older one"
-    assert count <= of_newest_level * (1 + ABOVE_MAX) + LEVEL_CHECKS_MAX, Counter(calls).most_common()
+    assert count <= budget * (1 + ABOVE_MAX) + LEVEL_CHECKS_MAX, Counter(calls).most_common()

@@ -16,11 +16,11 @@ from types import GeneratorType
 from typing import Any
 
 from riverbus import limits
-from riverbus._native import NotYet, Tickets
+from riverbus._native import NotYet, Tickets, observe_latency
 from riverbus.commands import Command, DbSize, Order, Pairs, Scan, XRange, keys_of
 from riverbus.core.delivery.replies import PendingReply
 from riverbus.core.handlers import keys, streams
-from riverbus.core.local.state import keyspace_of, read_time_ms
+from riverbus.core.local.state import machines_of, read_time_ms
 from riverbus.core.loop.cold_reads import without_blocking
 from riverbus.core.loop.run_queue import RunQueue
 from riverbus.core.loop.steps import LazyArray, Steps
@@ -38,7 +38,7 @@ PRODUCERS: dict[type, Callable[[Session, Any], Reply]] = {
     Scan: keys.scan_page,
     XRange: streams.read_range,
 }
-_STATE_READS = {kind: read for kind, read in LOCAL_READS.items() if kind not in PRODUCERS}
+_STATE_READS: dict[type, Any] = {kind: read for kind, read in LOCAL_READS.items() if kind not in PRODUCERS}
 _NEED_PIPELINE = frozenset((GeneratorType, ErrorReply))
 _MAY_BE_LAZY = frozenset((LazyArray, Pairs, dict))  # only the streaming encoder takes these from a task
 
@@ -46,39 +46,41 @@ _MAY_BE_LAZY = frozenset((LazyArray, Pairs, dict))  # only the streaming encoder
 def start_reads(registry: Registry, commands: list[Command], tickets: Tickets) -> None:
     """Requests a read index for reads whose reply slots are reserved. Each read must concern only one shard."""
     backend = registry.backend
+    registry.counters.count_calls(tickets.counts_by_name())
     if len(backend.view.shards) == 1:
-        ReadBatch(registry, 0, commands, tickets).start()
-        return
-    positions: dict[int, list[int]] = {}
-    for at, command in enumerate(commands):
-        positions.setdefault(backend.shard_of(keys_of(command)[0]), []).append(at)
-    for shard, some in positions.items():
-        ReadBatch(registry, shard, [commands[at] for at in some], tickets.pick(some)).start()
+        batches = [ReadBatch(registry, 0, commands, tickets)]
+    else:
+        positions: dict[int, list[int]] = {}
+        for at, command in enumerate(commands):
+            positions.setdefault(backend.shard_of(keys_of(command)[0]), []).append(at)
+        batches = [
+            ReadBatch(registry, shard, [commands[at] for at in some], tickets.pick(some))
+            for shard, some in positions.items()
+        ]
+    registry.batched.update(dict.fromkeys(batches))
+    # A batch that starts from a backlog has the reads of only that connection.
+    await_read_index = batches[0].sessions[0].pipeline.await_read_index or backend.await_read_index
+    for batch in batches:
+        await_read_index((batch.shard,), batch.on_index)
 
 
 class ReadBatch:
     """The reads of one shard that wait for the same read index. `tickets[at]` is the reply slot of `commands[at]`."""
 
-    __slots__ = ("_adopted", "_began", "_registry", "_sessions", "_shard", "_tickets", "commands")
+    __slots__ = ("_adopted", "_began", "_registry", "_tickets", "commands", "sessions", "shard")
 
     def __init__(self, registry: Registry, shard: int, commands: list[Command], tickets: Tickets) -> None:
         self.commands = commands
         self._registry = registry
-        self._shard = shard
+        self.shard = shard
         self._tickets = tickets
-        self._sessions: list[Session] = tickets.connections()
-        self._began = self._sessions[0].active_at
+        self.sessions: list[Session] = tickets.connections()
+        self._began = self.sessions[0].active_at
         self._adopted: dict[int, PendingReply] = {}  # by position: the reads that their pipelines have taken over
-
-    def start(self) -> None:
-        self._registry.batched[self] = None
-        # A batch that starts from a backlog has the reads of only that connection.
-        await_read_index = self._sessions[0].pipeline.await_read_index or self._registry.backend.await_read_index
-        await_read_index((self._shard,), self._on_index)
 
     def unbatch(self) -> None:
         """Hands all reads to their pipelines, which then answer them."""
-        for at, session in enumerate(self._sessions):
+        for at, session in enumerate(self.sessions):
             if not session.is_closed:
                 self._adopt(at)
 
@@ -92,7 +94,7 @@ class ReadBatch:
             session.pipeline.take_over(pending)
         return pending
 
-    def _on_index(self, error: BusError | None) -> None:
+    def on_index(self, error: BusError | None) -> None:
         """Answers every read. The shard's replica is current, unless there is an error."""
         registry = self._registry
         registry.batched.pop(self, None)
@@ -112,7 +114,7 @@ class ReadBatch:
         if self._adopted:  # their pipelines record their latency
             answered = answered.pick([at for at in range(len(self.commands)) if at not in self._adopted])
         for name, count in answered.counts_by_name():
-            registry.counters.latencies[name].observe(usec, count)
+            observe_latency(registry.counters.latencies[name], usec, count)
         answered.notify()
 
     def _answer_short(self, unanswered: Iterator[tuple[int, Command]]) -> int | None:
@@ -120,8 +122,8 @@ class ReadBatch:
         registry = self._registry
         queue = registry.queue
         counters = registry.counters
-        space = keyspace_of(registry, self._shard)
-        now_ms = read_time_ms(registry, self._shard)
+        space = machines_of(registry)[self.shard].keyspace
+        now_ms = read_time_ms(registry, self.shard)
         answer = self._tickets.answer_read
         for at, command in unanswered:
             if queue.left <= 0:
@@ -131,10 +133,10 @@ class ReadBatch:
             try:
                 if (read := _STATE_READS.get(type(command))) is not None:
                     reply = read(space, command, now_ms)
-                elif self._sessions[at].is_closed:
+                elif self.sessions[at].is_closed:
                     continue
                 else:
-                    reply = PRODUCERS[type(command)](self._sessions[at], command)
+                    reply = PRODUCERS[type(command)](self.sessions[at], command)
                 if type(reply) is GeneratorType:
                     reply = _if_short(reply, queue)
             except NotYet, OSError:
@@ -148,13 +150,13 @@ class ReadBatch:
         return None
 
     def _hand_over(self, at: int, error: BusError | None) -> None:
-        session, command = self._sessions[at], self.commands[at]
+        session, command = self.sessions[at], self.commands[at]
         if session.is_closed:
             return
         if type(command) in PRODUCERS:
             produce = partial(PRODUCERS[type(command)], session, command)
         else:
-            produce = partial(keys.read_parts, session, command, {self._shard: command})
+            produce = partial(keys.read_parts, session, command, {self.shard: command})
         session.pipeline.answer_with(self._adopt(at), produce, error)
 
 

@@ -254,7 +254,9 @@ class TailReader(BlockingCommand):
             await_read_index(shards, partial(cls._on_index, registry, shards, some))
 
     @staticmethod
-    def _on_index(registry: Registry, shards: Sequence[int], readers: list[TailReader], error: BusError | None) -> None:
+    def _on_index(
+        registry: Registry, shards: Sequence[int], readers: Sequence[TailReader], error: BusError | None
+    ) -> None:
         times = {shard: registry.backend.time_ms(shard) for shard in shards}
         for reader in readers:
             registry.batched.pop(reader, None)

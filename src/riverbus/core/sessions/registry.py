@@ -132,6 +132,9 @@ class BatchedReads(NamedTuple):
     start: Callable[[Registry, list[Command], Tickets], None]
 
 
+_NO_BATCHED_READS = BatchedReads(frozenset(), lambda _registry, _reads, _tickets: None)
+
+
 class Registry(Delivery):
     """Owns all sessions of a node, starts their commands and writes their output. `by_id` is in connection order."""
 
@@ -148,7 +151,7 @@ class Registry(Delivery):
         *,
         direct: Iterable[type] | None = None,
         batched: Mapping[type, type[Batched]] | None = None,
-        batched_reads: BatchedReads | None = None,
+        batched_reads: BatchedReads = _NO_BATCHED_READS,
         short_transactions: Callable[[Registry], TransactionBatch] | None = None,
         prefetcher: WritePrefetch | None = None,
         others: OtherNodes = NO_OTHER_NODES,
@@ -234,7 +237,7 @@ class Registry(Delivery):
         These are the plain writes, the reads and the `free` commands among `types`, and the types for which `kinds`
         names a batch class.
         """
-        read_types = frozenset() if self._batched_reads is None else self._batched_reads.types
+        read_types = self._batched_reads.types
         if len(self.backend.view.shards) > 1:  # a read of several keys, or of all keys, may have to be split
             read_types = frozenset(each for each in read_types if not hasattr(each, "keys") and each not in LISTINGS)
         self._read_names = {each: FACTS[each].name for each in read_types}
@@ -333,12 +336,12 @@ class Registry(Delivery):
                 is_ready = not kind.is_alone
             else:
                 if session is last_reader and facts.order is _READ:  # it must not overtake its connection's reads
-                    self._start_reads(reads, tickets)
+                    self._batched_reads.start(self, reads, tickets)
                     reads, tickets, last_reader = [], Tickets(), None
                 session.pipeline.run(facts, command)
                 checked = None
         if reads:
-            self._start_reads(reads, tickets)
+            self._batched_reads.start(self, reads, tickets)
         for kind, batch in batches.items():
             kind.start_all(self, batch)
 
@@ -374,13 +377,8 @@ class Registry(Delivery):
             reads.append(command)
             queue.left -= FACTS[type(asked)].cost_us
         if reads:
-            self._start_reads(reads, tickets)
+            self._batched_reads.start(self, reads, tickets)
         return len(reads)
-
-    def _start_reads(self, reads: list[Command], tickets: Tickets) -> None:
-        assert self._batched_reads is not None
-        self.counters.count_calls(tickets.counts_by_name())
-        self._batched_reads.start(self, reads, tickets)
 
     def open_sequence(self, session: Session, first: Command) -> None:
         """Starts a sequence (sequencing.py) whose first command is not a script. Sequences use the script path."""
