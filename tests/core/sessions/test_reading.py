@@ -104,3 +104,17 @@ def test_a_batched_read_is_denied_if_its_user_loses_the_right_meanwhile(node, cl
     node.waiting_reads = waiting_reads
     denied, length = bob.do()
     assert (error_text(denied)[:6], length) == ("NOPERM", 1)
+
+
+@pytest.mark.parametrize(
+    ("lines", "hits", "misses"),
+    [(["XRANGE x - + COUNT 0"], 1, 0), (["SET a 1", "SET a 2", "MGET large missing"], 1, 1)],
+)
+def test_a_key_that_is_looked_up_twice_for_one_read_is_counted_once(lines, hits, misses):
+    node = FakeNode(Rules())
+    client = node.connect()
+    ask(client, "XADD x 1-1 f v")
+    ask(client, f"SET large {'v' * 300_000}")
+    receive(node, (client, *lines))
+    client.do()
+    assert (node.registry.counters.keyspace_hits, node.registry.counters.keyspace_misses) == (hits, misses)

@@ -78,15 +78,13 @@ def read_range(session: Session, command: XRange | ChannelRange) -> Reply | Step
     """Returns the entries of a range if they are few and in memory, or else a task that reads them in steps."""
     name, first, last, limit, reverse = command
     is_of_channel = type(command) is ChannelRange
-    if is_of_channel and limit == 0:
-        return []
+    if limit == 0:
+        return [] if is_of_channel else query(session, name, command)
     state = session.registry.replicas
     assert isinstance(state, LocalState)
     view = _channel_history(session, name) if is_of_channel else history_of(state, name)
     if not isinstance(view, View):
         return view or []
-    if limit == 0:
-        return query(session, name, command)
     limit = limit or SEQ_MAX
     found = view.maybe_short_range(session.registry.reads.volume, first, last, limit, reverse)
     if found is not None:

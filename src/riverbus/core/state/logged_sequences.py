@@ -48,6 +48,7 @@ def execute_sequence(space: Keyspace, sequence: Transaction) -> Lookups[Outcome]
         kind = type(command)
         if (read := READS.get(kind)) is not None:
             hits_before = counters.keyspace_hits
+            misses_before = counters.keyspace_misses
             try:
                 outcome = read(space, command, entry.time_ms)
                 if type(outcome) is GeneratorType:
@@ -58,7 +59,7 @@ def execute_sequence(space: Keyspace, sequence: Transaction) -> Lookups[Outcome]
                 break
             size = 0 if type(outcome) is int else len(outcome) if type(outcome) is bytes else _size_of(outcome)
             if size > limits.DEFERRED_REPLY_BYTES or outcome is TOO_MUCH_WORK:
-                counters.keyspace_hits = hits_before  # it is read again
+                counters.keyspace_hits, counters.keyspace_misses = hits_before, misses_before  # it is read again
                 break
         elif kind is Publish:
             replies = pubsub.publish(space, command)
