@@ -132,8 +132,8 @@ PLANTED = {
     "unserved_apps": (with_node("1", warnings={UNSERVED_APPS: "app 1 collides: give it another id"}), "app 1 collides"),
     "failing_jwks": (with_node("1", warnings={FAILING_JWKS: "no keys for app 1: check it"}), "no keys for app 1"),
     "webhook_events_dropped": (
-        with_node("1", webhooks={"7": WebhookStatus(failures=(WebhookFailures("URL", "status 500", False, 3),))}),
-        "URL of app 7 were given up recently (3). The last error: status 500",
+        with_node("1", webhooks={"7": WebhookStatus(failures=(WebhookFailures("URL", "status 500", False, 3, "a"),))}),
+        "URL of app 7 were given up recently (3), the last one in the channel a. The last error: status 500",
     ),
     "webhook_failing": (
         with_node("1", webhooks={"7": WebhookStatus(50_000, "URL", (WebhookFailures("URL", "refused", True, 0),))}),

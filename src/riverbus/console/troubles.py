@@ -401,10 +401,11 @@ TABLE: tuple[Trouble | Alert, ...] = (
     Trouble(
         "webhook_events_dropped",
         webhooks.dropping,
-        "events for the webhook {url} of app {app} were given up recently ({count}). The last error: {error}",
+        "events for the webhook {url} of app {app} were given up recently ({count}), the last one in the channel "
+        "{channel}. The last error: {error}",
         "the backend will never receive these events",
-        "make the handler respond with 2xx to every event, even to one that it cannot process. To see the failing "
-        "events: riverbus app log {app} --kind webhook",
+        "make the handler respond with 2xx to every event, even to one that it cannot process. To watch further "
+        "failures as they happen: riverbus app log {app} --kind webhook",
     ),
     Trouble(
         "webhook_failing",

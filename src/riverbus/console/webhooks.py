@@ -33,13 +33,14 @@ def failing(facts: Facts) -> Iterator[Fields]:
 
 
 def dropping(facts: Facts) -> Iterator[Fields]:
-    counts, errors = Counter[tuple[str, str]](), {}
+    counts, details = Counter[tuple[str, str]](), {}
     for webhook, each in _failures(facts):
         if each.dropped:
             counts[webhook] += each.dropped
-            errors[webhook] = each.last_error or "none, so the queue was full"
+            error = each.last_error or "none, so the queue was full"
+            details[webhook] = {"error": error, "channel": each.dropped_channel}
     for (app, url), count in counts.items():
-        yield {"app": app, "url": url, "count": f"{count:,}", "error": errors[app, url]}
+        yield {"app": app, "url": url, "count": f"{count:,}", **details[app, url]}
 
 
 def behind(facts: Facts) -> Iterator[Fields]:

@@ -164,7 +164,7 @@ def test_the_events_behind_a_rejected_one_arrive_after_it_is_given_up(batch, too
     assert site.failures[0].is_failing
     site.run(70, partial(site.new_channels, 1), step_s=0.25)
     assert [id_ for id_ in site.accepted[URL] if id_ <= 5] == [1, 2, 3, 4, 5]
-    assert site.failures == (WebhookFailures(URL, "it responded with status 500", is_failing=False, dropped=1),)
+    assert site.failures == (WebhookFailures(URL, "it responded with status 500", False, 1, "room"),)
     site.run(limits.HOOK_DROPS_SHOWN_S, step_s=60)
     assert (site.failures, site.dropped) == ((), 1)
 

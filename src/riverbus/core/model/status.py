@@ -90,6 +90,7 @@ class WebhookFailures(Struct, frozen=True):
     last_error: str  # empty if no request has failed
     is_failing: bool
     dropped: int  # events that were given up or evicted
+    dropped_channel: str = ""  # the channel of the last such event
 
 
 class WebhookStatus(Struct, frozen=True):

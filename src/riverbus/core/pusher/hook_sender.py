@@ -52,6 +52,7 @@ class HookSender:
         self._last_failure = HookAnswer()
         self._dropped = 0  # events, since the last HOOK_DROPS_SHOWN_S without a drop
         self._dropped_at = -inf
+        self._dropped_channel = ""  # that of the last of these events
 
     def configure(self, app: App, webhook: Webhook) -> None:
         """Applies new settings to the next requests. Requests in flight continue, and their channels wait for them."""
@@ -83,8 +84,9 @@ class HookSender:
         if self.backlogs.pop(shard, None) is not None:
             self._schedule.forget(shard)
 
-    def count_dropped(self) -> None:
-        """Notes that an event was given up or evicted."""
+    def count_dropped(self, channel: bytes) -> None:
+        """Notes that an event of this channel was given up or evicted."""
+        self._dropped_channel = channel.removeprefix(self.app.prefix).decode(errors="replace")
         self._dropped = self._recently_dropped() + 1
         self._dropped_at = self._backend.time()
         self._counters.last_dropped[HOOK_REFUSED] = redacted_url(self.webhook.url)
@@ -103,7 +105,7 @@ class HookSender:
             return None
         status, _, error = self._last_failure
         last_error = f"it responded with status {status}" if status else redacted_answer(error, self.app, url)
-        return WebhookFailures(redacted_url(url), last_error, is_failing, dropped)
+        return WebhookFailures(redacted_url(url), last_error, is_failing, dropped, self._dropped_channel)
 
     # --- requests -----------------------------------------------------------------------------------------------------
 
@@ -193,7 +195,7 @@ class HookSender:
             elif not self._schedule.retry(channel, request, now):
                 is_given_up = True
                 self._counters.dropped[HOOK_REFUSED] += 1
-                self.count_dropped()
+                self.count_dropped(channel.name)
                 self._advance([channel])
         return is_given_up
 

@@ -216,7 +216,7 @@ class Hooks:
         self._counters.dropped[HOOK_REFUSED] += count
         for number, channel in self._backend.query(shard, EvictedHooks(count)):
             for sender in self._holders(shard, number, channel):
-                sender.count_dropped()
+                sender.count_dropped(channel)
                 sender.backlogs[shard].discard(number, channel)
 
     def _knows_app(self, shard: int, row: tuple[int, Hook]) -> bool:
