@@ -602,6 +602,22 @@ def test_a_withdrawn_batch_is_not_sent_again_before_the_permissions_are_current(
     assert route.next_batch(LEADER) is not None
 
 
+def test_a_batch_that_a_snapshot_may_hide_does_not_hold_up_the_withdrawn_batch_behind_it():
+    route = new_route()
+    route._rights._backend.time.return_value = 0.1
+    hidden, _ = submit(route), take(route)
+    submit(route)
+    route.on_rejected(take(route)[0], StaleRights.code, "users have changed")
+    route.on_snapshot(100)
+    tick(route, 0.1)
+    assert (hidden.outcomes, route.next_batch(LEADER)) == ([], None)  # catching up may still show the outcome
+    _, done = route._rights._backend.await_strict_read_index.call_args.args
+    done(None)
+    tick(route, 0.2)
+    assert list(map(type, hidden.outcomes)) == [OutcomeUnknown]
+    assert route.is_first(take(route)[0])
+
+
 @pytest.mark.parametrize(("second", "flag"), [(submit_early, IN_MEMORY), (submit, 0)])
 def test_a_batch_may_be_applied_early_only_if_all_its_writes_have_durability_memory(second, flag):
     route = new_route()

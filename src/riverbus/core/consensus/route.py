@@ -480,12 +480,15 @@ class BaseRoute(ABC):
             self._at_index.pop(index, None)
         _, sent_in_term = self._target
         if self._flying and term > sent_in_term:
-            maybe_applied = [seq for seq, batch in self._flying.items() if batch.is_hidden and not batch.is_refused]
-            for seq in maybe_applied:
-                self._fail(seq, OutcomeUnknown(TOO_FAR_BEHIND))
+            self._fail_hidden()
             self._at_index.clear()
             self._take_back()
         return bool(self._queue)
+
+    def _fail_hidden(self) -> None:
+        """Fails the batches that may have been applied in a part of the log that this process has skipped."""
+        for seq in [seq for seq, batch in self._flying.items() if batch.is_hidden and not batch.is_refused]:
+            self._fail(seq, OutcomeUnknown(TOO_FAR_BEHIND))
 
     def _take_back(self, first_seq: int = 0) -> None:
         """Returns the writes of lost batches, from `first_seq` on, to the head of the queue.
@@ -535,6 +538,8 @@ class BaseRoute(ABC):
         unknown = OutcomeUnknown("not confirmed in time: the message may or may not be accepted")
         for batch in [batch for batch in self._flying.values() if batch.submitted_at <= too_old]:
             self._time_out(batch, now, too_old, fault if batch.is_refused else unknown)
+        if self._has_hole and not self._rights.is_catching_up:
+            self._fail_hidden()  # the later batch that would settle them cannot be sent while they are in flight
         if self._needs_later_batch and not self._queue:
             self.submit(Write((Transaction((), ()),), lambda _: None), now)
 
