@@ -83,8 +83,10 @@ class EventListener(PusherJs):
             self._is_greeted, self.seen_at = False, self.clock.now
 
     def _note_admission(self, socket: WebSocketClient, channel: str, id_: str) -> None:
-        is_logged = isinstance(socket.session, NamedSession) and digest_of(channel) in socket.session.admissions
-        if is_logged or "." in id_:
+        session = socket.session
+        is_logged = isinstance(session, NamedSession) and digest_of(channel) in session.admissions
+        is_gap_repeated = isinstance(session, NamedSession) and session.follows_gap(channel)
+        if (is_logged and not is_gap_repeated) or "." in id_:
             self._admitted.add(channel)
         else:
             self._admitted.discard(channel)

@@ -256,6 +256,19 @@ def test_a_name_resumes_a_private_channel_only_from_its_admission(court, has_not
     assert [each for each in court.run(page) if each != WITHHELD] == ["missed"]
 
 
+def test_a_name_without_an_admission_hears_of_the_gap_although_its_first_return_was_cut_short(court):
+    page = court.named(CASE)
+    page.session.admissions.clear()  # as if it had subscribed before the upgrade was finalized
+    page.session._save_admissions(lambda: None)
+    court.run(page)
+    page.session.on_closed()
+    court.say(CASE, "missed")
+    page.connect(court.core.pusher)
+    assert court.run(page) == [WITHHELD]  # assume that this never arrives: the page has not answered a ping since
+    page.cut()
+    assert court.run(page) == [WITHHELD]
+
+
 def test_a_name_does_not_resume_the_time_in_which_its_client_was_unsubscribed(court):
     page = court.named(CASE)
     page.say(Quit(CASE))

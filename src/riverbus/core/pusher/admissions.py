@@ -43,13 +43,25 @@ _PROTECTED = (*PRIVATE, USER_CHANNEL)
 _SIGNATURE_LENGTH = 16  # hex digits
 _DIGEST_BYTES = 8
 _LIST = ""  # stands for the channel in the signature of a list. No channel has this name
-_packed = msgpack.Decoder(list[tuple[int, int, int, bytes]])
 
 
 class Admission(NamedTuple):
     floor: MessageId
     stamp: int = 0  # it is newer than the withdrawals up to this revocation number
+    follows_gap: bool = False  # a client that resumes by name may have been subscribed before, without an admission
 
+
+class _Group(NamedTuple):
+    """Equal admissions, as a list stores them."""
+
+    ms: int
+    seq: int
+    stamp: int
+    digests: bytes
+    follows_gap: bool = False  # omitted if false
+
+
+_packed = msgpack.Decoder(list[_Group])
 
 Admissions: TypeAlias = dict[bytes, Admission]  # by `digest_of` a channel's name
 
@@ -146,13 +158,14 @@ def pack(admissions: Mapping[bytes, Admission]) -> bytes:
     groups = defaultdict[Admission, bytes](bytes)
     for digest, admission in admissions.items():
         groups[admission] += digest
-    return msgpack.encode([(*floor, stamp, digests) for (floor, stamp), digests in groups.items()])
+    rows = [_Group(*each.floor, each.stamp, digests, each.follows_gap) for each, digests in groups.items()]
+    return msgpack.encode([row if row.follows_gap else row[:-1] for row in rows])
 
 
 def unpack(data: bytes) -> Admissions:
     return {
-        digests[at : at + _DIGEST_BYTES]: Admission(MessageId(ms, seq), stamp)
-        for ms, seq, stamp, digests in (_packed.decode(data) if data else ())
+        digests[at : at + _DIGEST_BYTES]: Admission(MessageId(ms, seq), stamp, follows_gap)
+        for ms, seq, stamp, digests, follows_gap in (_packed.decode(data) if data else ())
         for at in range(0, len(digests), _DIGEST_BYTES)
     }
 

@@ -100,8 +100,17 @@ class NamedSession(WebSession):
         if not self.is_returning or len(self.admissions) >= 2 * self.app.channels_max:
             held = {digest_of(self.name_of(channel)) for channel in (*self.subscribed["bus"], *self.joining)}
             self.admissions = {digest: each for digest, each in self.admissions.items() if digest in held}
-        self.admissions[digest_of(name)] = admission
+        follows_gap = self._may_resume(self.app.prefix + name.encode())
+        self.admissions[digest_of(name)] = admission._replace(follows_gap=follows_gap)
         self._save_admissions(then)
+
+    def follows_gap(self, name: str) -> bool:
+        """True if the client may have missed events from before its admission to the channel.
+
+        The log remembers this, because the connection may end before the first gap notification arrives.
+        """
+        admission = self.admissions.get(digest_of(name))
+        return admission is not None and admission.follows_gap
 
     def on_request(self, name: str) -> None:
         """Drops the admission to a requested channel, unless the client still has that channel or is resuming it."""

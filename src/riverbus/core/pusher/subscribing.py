@@ -319,8 +319,9 @@ def _limit(session: WebSession, wanted: Join, channel: bytes, start: MessageId) 
     Returns the new start, and the ID after which requested events are withheld, if any are.
     """
     history = session.backend.history
-    if wanted.floor is not None and wanted.since is None:  # a client that resumes by name was admitted after its mark
-        return max(start, wanted.floor), None
+    follows_gap = isinstance(session, NamedSession) and session.follows_gap(wanted.channel)
+    if wanted.floor is not None and wanted.since is None and not follows_gap:
+        return max(start, wanted.floor), None  # a client that resumes by name was admitted after its mark
     floor = history.end(channel) if wanted.floor is None else wanted.floor
     if wanted.floor is None and isinstance(wanted.since, int):
         start = ID_MIN
