@@ -36,7 +36,7 @@ class EvictionChecker:
         operations = [operation for batch in applied.results for operation in batch.ops]
         if applied.evicted_keys:
             [eviction] = operations
-            self._on_eviction(eviction, before)
+            self._on_eviction(eviction, before, machine.store.memory_max - machine.store.memory_bytes)
         elif operations and type(operations[0]) is not Evict:
             growth = sum([max(0, size - before.get(name, 0)) for name, size in self._sizes.items()])
             own_bytes = applied.size_bytes + _OPERATION_BYTES * len(operations)
@@ -50,12 +50,13 @@ class EvictionChecker:
         unused, self._unused_bytes = self._unused_bytes, 0
         return f"{unused} of {self._memory_max} bytes were evicted in vain before entry {machine.applied_index}"
 
-    def _on_eviction(self, eviction: Evict, sizes_before: dict[bytes, int]) -> None:
+    def _on_eviction(self, eviction: Evict, sizes_before: dict[bytes, int], free_now: int) -> None:
         victims = [sizes_before.get(name, 0) for name in eviction.names if name not in self._sizes]
         self._evicted_bytes += sum(victims)
         if eviction.chosen_at in self._seen:  # the leader could not know what later entries would delete
             free_then, evicted_then = self._seen[eviction.chosen_at]
-            free = free_then + self._evicted_bytes - evicted_then
+            # It did know about the writes that it had already proposed, which may have used the memory since.
+            free = min(free_now, free_then + self._evicted_bytes - evicted_then)
             self._unused_bytes = free - self._memory_max // _FREE_PART - max(victims)
             self._entries_left = _ENTRIES_MAX
 

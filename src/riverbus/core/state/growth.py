@@ -64,7 +64,9 @@ def _bound_of_messages(space: Keyspace, operation: AnyCommand) -> int:
     if kind in (commands.PublishOnce, commands.PublishRun):
         return COLLECTION_COST  # for what makes it idempotent
     if kind in (commands.XAdd, commands.StreamWrite):
-        return COST_MAX + _unless_on_disk(space, operation.key, _own_bytes(operation))
+        is_only_entry = kind is commands.XAdd and operation.producer is None  # its other options store nothing
+        size = ELEMENT_COST_MAX + size_of(operation) if is_only_entry else _own_bytes(operation)
+        return COST_MAX + _unless_on_disk(space, operation.key, size)
     if operation.kind != XADD:
         return 0
     size = operation.body_bytes + ELEMENT_COST_MAX * operation.count if kind is Run else _own_bytes(operation)
