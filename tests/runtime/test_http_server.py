@@ -201,6 +201,7 @@ REFUSALS = (
     (b"BREW /up HTTP/1.1\r\n\r\n", 501, b"the method BREW"),
     (b"CONNECT localhost:1 HTTP/1.1\r\n\r\n", 501, b"CONNECT"),
     (POST + b"transfer-encoding: gzip, chunked\r\n\r\n0\r\n\r\n", 501, b"Transfer-Encoding"),
+    (POST + b"transfer-encoding:\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n", 501, b"Transfer-Encoding"),
     (b"GET /up HTTP/2.0\r\n\r\n", 505, b"HTTP/2.0"),
     (b"GET /up HTTP/3.0\r\n\r\n", 505, b"HTTP/3.0"),
     (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", 505, b"HTTP/2.0"),

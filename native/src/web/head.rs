@@ -230,9 +230,7 @@ fn length_of(headers: &[(String, Vec<u8>)]) -> Result<Length, Refusal> {
         (Some(codings), None, _) => {
             let codings: Vec<_> = tokens(codings).collect();
             match codings.iter().position(|coding| coding.eq_ignore_ascii_case(b"chunked")) {
-                Some(at) if at + 1 == codings.len() && codings[..at].iter().all(|other| other.is_empty()) => {
-                    Ok(Length::Chunked)
-                }
+                Some(0) if codings.len() == 1 => Ok(Length::Chunked),
                 Some(at) if at + 1 == codings.len() => {
                     Err(refusal(501, "the only Transfer-Encoding that this server implements is chunked"))
                 }
