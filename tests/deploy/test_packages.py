@@ -16,10 +16,12 @@ from zipfile import ZipFile
 import pytest
 
 import riverbus
+from riverbus import _native
 from tests.kit import processes
 
 ROOT = Path(__file__).parents[2]
 NAME = f"riverbus-{riverbus.__version__}"
+EXTENSION = f"riverbus/{Path(_native.__file__).name}"
 LICENSES = {"LICENSE", "native/LICENSES.txt", "src/riverbus/console/static/preact.LICENSE.txt"}
 NEWEST_MINOR = 20
 
@@ -84,7 +86,7 @@ def test_the_wheel_has_the_package_and_no_tests() -> None:
         assert "riverbus=riverbus.cli:run" in archive.read(f"{information}/entry_points.txt").decode()
     assert {f"{information}/licenses/{name}" for name in LICENSES} <= names
     modules = {name.removeprefix("src/") for name in output("git", "ls-files", "src").splitlines()}
-    assert {name for name in names if not name.startswith(information)} == {*modules, "riverbus/_native.abi3.so"}
+    assert {name for name in names if not name.startswith(information)} == {*modules, EXTENSION}
 
 
 @pytest.mark.long
@@ -93,7 +95,7 @@ def test_the_pure_wheel_lacks_only_the_native_module() -> None:
     with ZipFile(wheel()) as native, ZipFile(ROOT / "dist" / f"{NAME}-py3-none-any.whl") as pure:
         check_metadata(Parser().parsestr(pure.read(f"{NAME}.dist-info/METADATA").decode()))
         different = set(native.namelist()) ^ set(pure.namelist())
-    assert {name for name in different if "/sboms/" not in name} == {"riverbus/_native.abi3.so"}
+    assert {name for name in different if "/sboms/" not in name} == {EXTENSION}
 
 
 @pytest.mark.long

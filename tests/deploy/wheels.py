@@ -9,7 +9,7 @@ from pathlib import Path
 from zipfile import ZipFile
 
 from riverbus import _native
-from tests.deploy.test_packages import NAME, output
+from tests.deploy.test_packages import EXTENSION, NAME, output
 
 PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check")
 TAG = "cp315-abi3-" + re.sub(r"[-.]", "_", sysconfig.get_platform())
@@ -22,7 +22,7 @@ def pack(folder):
     output(*PIP, "wheel", "--no-deps", "--no-build-isolation", "--config-settings=native=false", "-w", folder, ".")
     with ZipFile(folder / f"{NAME}-py3-none-any.whl") as pure:
         files = {name: pure.read(name) for name in pure.namelist() if name != RECORD}
-    files["riverbus/_native.abi3.so"] = Path(_native.__file__).read_bytes()
+    files[EXTENSION] = Path(_native.__file__).read_bytes()
     files[WHEEL] = files[WHEEL].replace(b"py3-none-any", TAG.encode()).replace(b"Purelib: true", b"Purelib: false")
     rows = [f"{name},sha256={_digest(content)},{len(content)}\n" for name, content in files.items()]
     files[RECORD] = "".join([*rows, f"{RECORD},,\n"]).encode()

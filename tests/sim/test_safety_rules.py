@@ -84,7 +84,8 @@ def build_crate(copy):
     command = ["cargo", "build", "--locked", "--quiet", "--profile=quick", "--features=pyo3/extension-module"]
     command += ["--config=profile.quick.package.riverbus-native.opt-level=0", f"--target-dir={native / 'target'}"]
     subprocess.run(command, cwd=native, env=os.environ | {"PYO3_PYTHON": sys.executable}, check=True)
-    overwrite(copy / "src/riverbus/_native.abi3.so", (native / "target/quick/lib_native.so").read_bytes())
+    [extension] = (copy / "src/riverbus").glob("_native.*.so")
+    overwrite(extension, (native / "target/quick/lib_native.so").read_bytes())
     shutil.rmtree(native)
 
 

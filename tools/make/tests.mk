@@ -45,7 +45,7 @@ sanitize: setup  ## Run the Lua tests under AddressSanitizer
 	rm -rf $(SANITIZED)
 	mkdir -p $(SANITIZED)
 	cp -Rp src/riverbus $(SANITIZED)
-	cp native/target/quick/lib_native.so $(SANITIZED)/riverbus/_native.abi3.so
+	cp native/target/quick/lib_native.so $(SANITIZED)/riverbus/_native.*.so
 	PYTHONPATH=$(CURDIR)/$(SANITIZED) LD_PRELOAD=$$(gcc -print-file-name=libasan.so) ASAN_OPTIONS=detect_leaks=0 \
 		$(PYTEST) --capture=sys -m 'not variation and not long' $(LUA_TESTS) $(PYTEST_FLAGS)
 
