@@ -8,7 +8,7 @@ from riverbus.core.model.glob import Glob, covers, may_overlap
 from riverbus.core.model.rules import ChannelRule, Rules, cache_rule
 from tests.core.fakes import FakeNode, ask, error_text, publish
 from tests.core.handlers.test_admission import commands_of
-from tests.core.shapes import several_shards
+from tests.core.shapes import newest_level, several_shards
 
 FIELDS = {
     "COUNT 20000": {b"count": 20_000},
@@ -97,6 +97,7 @@ def test_comparisons_of_patterns_agree_with_the_names_that_match():
     assert not any(may_overlap(b"a.*.x", other) for other in (b"b*", b"*.y", b"a.x"))
 
 
+@newest_level
 def test_a_new_pattern_applies_although_a_broader_one_was_set_earlier(client):
     for line in (
         "BUS.RULE SET s.* COUNT 2",
@@ -107,6 +108,7 @@ def test_a_new_pattern_applies_although_a_broader_one_was_set_earlier(client):
     assert [ask(client, f"BUS.LEN {name}") for name in ("s.eu.1", "s.us")] == [5, 2]
 
 
+@newest_level
 def test_a_group_of_a_channel_is_refused_if_it_would_read_a_separate_stream(client):
     ask(client, "XADD jobs * f v")
     assert "can have no group" in error_text(ask(client, "XGROUP CREATE jobs g 0 MKSTREAM CHANNEL"))
