@@ -33,7 +33,6 @@ from tests.core.state.shard import Shard
 
 REPLACING = c.RestoreTerms(replaces=True)
 FOOTER_BYTES = 10
-seeded = settings(derandomize=True, max_examples=40, deadline=None, database=None)
 
 
 def payload_of(*items):
@@ -231,7 +230,7 @@ def test_a_mutated_payload_is_refused_or_gives_a_sound_key(monkeypatch):
     assert min(results[kind] for kind in (ErrorReply, c.RestoreValue, c.RestoreStream)) > 30
 
 
-@seeded
+@settings(max_examples=40)
 @given(st.lists(st.binary(max_size=200) | st.integers(-(2**63), 2**63 - 1)), st.randoms(use_true_random=False))
 def test_a_listpack_gives_its_items_back_and_a_mutated_one_raises_nothing_else(items, dice):
     data = encode_listpack(items)
@@ -244,7 +243,7 @@ U64 = st.integers(0, 2**64 - 1)
 FIELDS = st.lists(st.tuples(st.sampled_from([b"", b"a", b"1"]), st.binary(max_size=5)), min_size=1, max_size=3)
 
 
-@seeded
+@settings(max_examples=40)
 @given(st.dictionaries(st.builds(MessageId, U64, U64).filter(any), FIELDS, min_size=1, max_size=5))
 def test_any_entries_come_back(entries):
     shard = Shard()
