@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from riverbus import limits
@@ -308,6 +308,7 @@ STEPS = st.one_of(
 
 @settings(max_examples=150, deadline=None)
 @given(st.sampled_from(SHAPES), st.lists(STEPS, max_size=60), st.integers(1, 4))
+@example(SHAPES[0], [("toggle", 0), *[("wait", 2)] * 50], 1)
 @pytest.mark.full
 def test_whatever_a_webhook_answers_it_gets_each_hook_in_order(shape, steps: list[tuple[str, int]], batch: int) -> None:
     node = FakeNode(None, *shape)
@@ -316,6 +317,7 @@ def test_whatever_a_webhook_answers_it_gets_each_hook_in_order(shape, steps: lis
     inside: set[int] = set()
     made: dict[str, list[str]] = {}
     for what, number in steps:
+        page.session.handle([])  # a silent page would be disconnected, which vacates its channels
         if what == "toggle":
             if number in inside:
                 page.quit(f"room-{number}")
