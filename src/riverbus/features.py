@@ -75,6 +75,7 @@ HOOK_TAGS = 15  # a webhook event has the tag of its log entry, which makes its 
 INFO_CHANGES = 15  # replacing a presence member's info is no departure, and queues no webhook events
 FOLLOWER_READS = 15  # a follower's request for a read index states its term, and counts toward the quorum
 LOGGED_SEQUENCES = 15  # the log can hold a sequence's commands themselves, so that it needs no draft
+KNOWN_SOCKETS = 15  # a resume position drops the socket ID of a connection that ended before its client learned it
 
 # The same for operators. `riverbus upgrade`, doctor and the console show these, and upgrading.md has a row for each.
 NEW_FEATURES: tuple[tuple[int, str], ...] = (
@@ -88,4 +89,5 @@ NEW_FEATURES: tuple[tuple[int, str], ...] = (
     (INFO_CHANGES, "changes of user_info without webhook events"),
     (FOLLOWER_READS, "faster reads at followers"),
     (LOGGED_SEQUENCES, "faster pipelines that mix reads and writes"),
+    (KNOWN_SOCKETS, "exclusion by socket ID after many failed reconnects"),
 )

@@ -68,6 +68,10 @@ _ADMISSIONS = (
     WebClientAdmitted(b"1:admitted", b"15.1", b"\x91\x94\x05\x00\x00\xc4\x08a digest"),
     WebClientAdmitted(b"1:admitted", b"15.0", b"\x90"),  # of another connection, so it does nothing
     WebClientLeft(b"1:admitted", b"15.1"),
+    WebClientOpen(b"1:admitted", b"15.2", 15, (1, 1)),
+    WebClientOpen(b"1:admitted", b"15.3", 15, (1, 1)),
+    WebClientLeft(b"1:admitted", b"15.2"),  # both attempts fail, so their socket IDs are dropped
+    WebClientLeft(b"1:admitted", b"15.3"),
 )
 _POP = PopFirst((b"15:queue",), "left", timeout_ms=0)
 _COUNT = Increase(b"15:count", 1)

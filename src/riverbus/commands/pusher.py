@@ -133,7 +133,9 @@ class WebClientOpen(NamedTuple):
 
 @command("", log=123, level=DATABASES_AND_SCRIPTS)
 class WebClientLeft(NamedTuple):
-    """A web client has disconnected. Without `mark`, its offset stays as `WebClientOpen` found it.
+    """A web client has disconnected.
+
+    Without `mark`, the client never learned this socket ID, and its offset stays as `WebClientOpen` found it.
 
     Reply: 1 if the client has no newer connection.
     """

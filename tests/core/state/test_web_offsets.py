@@ -21,7 +21,7 @@ from riverbus.commands import (
     WebClientsAt,
     WebClientsLost,
 )
-from riverbus.core.model.levels import NEWEST_HOOKS
+from riverbus.core.model.levels import KNOWN_SOCKETS, NEWEST_HOOKS
 from riverbus.core.model.presence import WebOffset
 from riverbus.core.model.rules import Rules
 from riverbus.core.state.operations import AnyCommand
@@ -152,6 +152,14 @@ def seen(shard: Shard) -> object:
     return *state, dict(shard.machine.keyspace.tables.presence.counted), shard.machine.store.memory_bytes
 
 
+def restored(shard: Shard, writer) -> Shard:
+    copy, restore = Shard(Rules()), Restore(Rules())
+    for piece in iter(lambda: writer.next_slice(100), None):
+        restore.feed(piece)
+    copy.machine, copy.at_ms = restore.finish(), shard.at_ms
+    return copy
+
+
 @settings(max_examples=100, deadline=None)
 @given(
     before=st.lists(commands, max_size=12), after=st.lists(commands, max_size=8), later_ms=st.integers(1, WEB_AWAY_MS)
@@ -160,17 +168,14 @@ def seen(shard: Shard) -> object:
 def test_a_snapshot_has_the_places_of_when_it_began(
     before: list[AnyCommand], after: list[AnyCommand], later_ms: int
 ) -> None:
-    shard, copy = Shard(Rules()), Shard(Rules())
+    shard = Shard(Rules())
     for command in before:
         shard.do(command)
         shard.tick(later_ms // 3)
     at_begin, writer = seen(shard), shard.machine.begin_snapshot()
     for command in after:
         shard.do(command)
-    restore = Restore(Rules())
-    for piece in iter(lambda: writer.next_slice(100), None):
-        restore.feed(piece)
-    copy.machine, copy.at_ms = restore.finish(), shard.at_ms
+    copy = restored(shard, writer)
     copy.machine.invariants()
     assert seen(copy) == at_begin
     for command in after:  # in the order in which pages went, too
@@ -184,3 +189,36 @@ def test_two_connections_that_retry_in_turn_push_out_no_earlier_socket(shard: Sh
         place = opened(shard, b"p", socket)
     repeated = (b"2", b"3") * (WEB_SOCKETS_MAX // 2)  # old logs keep their results
     assert place.sockets == ((b"1", b"2", b"3") if shard.machine.level >= 7 else repeated)
+
+
+@pytest.mark.parametrize("lag", [0, 1], ids=["each ends before the next", "each ends after the next has begun"])
+def test_failed_connection_attempts_push_out_no_socket_that_the_page_knew(shard: Shard, lag: int) -> None:
+    opened(shard, b"p", b"known", mark=(5, 6))
+    shard.do(WebClientLeft(b"p", b"known", (7, 8), (3,)))
+    attempts = [b"%d" % number for number in range(2 * WEB_SOCKETS_MAX)]
+    for number, socket in enumerate(attempts):
+        opened(shard, b"p", socket, origin=1 + number % 2)
+        shard.do(WebClientLeft(b"p", b"%d" % (number - lag)))
+    place = opened(shard, b"p", b"new")
+    assert place.mark == (7, 8)
+    if shard.machine.level >= KNOWN_SOCKETS:
+        assert place.sockets == (b"known", *attempts[len(attempts) - lag :], b"new")
+    else:
+        assert place.sockets == (*attempts[1 - WEB_SOCKETS_MAX :], b"new")
+
+
+def test_a_replica_from_a_snapshot_forgets_the_same_pages_after_an_absent_page_has_changed() -> None:
+    shard = Shard(Rules())
+    opened(shard, b"first", b"1")
+    opened(shard, b"first", b"2")
+    shard.do(WebClientLeft(b"first", b"2", (1, 1), ()))
+    shard.tick(WEB_AWAY_MS // 2)
+    opened(shard, b"second", b"1")
+    shard.do(WebClientLeft(b"second", b"1", (1, 1), ()))
+    shard.do(WebClientLeft(b"first", b"1"))  # moves it behind the second
+    shard.tick(WEB_AWAY_MS // 2 + 1)
+    opened(shard, b"second", b"2")
+    copy = restored(shard, shard.machine.begin_snapshot())
+    for each in (shard, copy):
+        opened(each, b"third", b"1")
+    assert seen(copy) == seen(shard)

@@ -17,9 +17,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from msgspec.structs import replace
+
 from riverbus import limits
 from riverbus.commands import WebClientAdmitted, WebClientLeft, WebClientOpen, WebClientsAt, WebClientsLost
-from riverbus.core.model.levels import APP_SHARES, DISTINCT_SOCKETS, LEVEL, SCALED_TABLES
+from riverbus.core.model.levels import APP_SHARES, DISTINCT_SOCKETS, KNOWN_SOCKETS, LEVEL, SCALED_TABLES
 from riverbus.core.model.ordered import OrderedTable, SortedKeys
 from riverbus.core.model.presence import AdmittedOffset, Mark, WebOffset
 from riverbus.core.model.shares import EvictionOrder, Shares, owner_of
@@ -43,7 +45,7 @@ class WebOffsets:
         self._away_by_app = EvictionOrder()
         self.dropped = 0  # offsets that were refused or evicted; not replicated, like the next two
         self._changes = 0
-        self._due_ms = 0  # no client is forgotten before this time
+        self._due_ms = 0  # the first client in `away` is not forgotten before this time
 
     @property
     def away_memory(self) -> int:
@@ -76,16 +78,19 @@ class WebOffsets:
     def leave(self, command: WebClientLeft, time_ms: int, level: int, budget: int) -> int:
         """Notes that a client has left. It may have been presumed lost already, though its node was only cut off."""
         known = self._take(command.web_client, time_ms, level)
-        if known is not None and known.sockets[-1] != command.socket:
-            return 0
         if known is None:
             if not command.mark or not self._make_room(command.web_client, time_ms, level, budget):
                 return 0
-            known = WebOffset((), (command.socket,), (), 0, 0, 0)
+            offset = WebOffset((), (command.socket,), (), 0, 0, 0)
         else:
+            offset = known if command.mark or level < KNOWN_SOCKETS else _without_socket(known, command.socket)
+            if known.sockets[-1] != command.socket:
+                if offset != known:
+                    self._replace(command.web_client, known, offset)
+                return 0
             self._release(command.web_client, known)
-        mark, digests = (command.mark, command.digests) if command.mark else (known.mark, known.digests)
-        self._put(command.web_client, _away(known, mark, digests, time_ms))
+        mark, digests = (command.mark, command.digests) if command.mark else (offset.mark, offset.digests)
+        self._put(command.web_client, _away(offset, mark, digests, time_ms))
         return 1
 
     def admit(self, command: WebClientAdmitted) -> int:
@@ -93,11 +98,7 @@ class WebOffsets:
         known = self.offsets.find(command.web_client)
         if known is None or known.sockets[-1] != command.socket:
             return 0
-        floor = self.floors.get(known.origin)
-        self._release(command.web_client, known)
-        self._put(command.web_client, known.with_admissions(command.admissions))
-        if floor is not None:  # releasing the origin's only client has dropped it
-            self.floors[known.origin] = floor
+        self._replace(command.web_client, known, known.with_admissions(command.admissions))
         return 1
 
     def advance(self, command: WebClientsAt, time_ms: int, level: int) -> int:
@@ -188,6 +189,14 @@ class WebOffsets:
         if not offset.origin:
             self._away_by_app.add(app, range(self._changes, self._changes + 1), size)
 
+    def _replace(self, web_client: bytes, known: WebOffset, offset: WebOffset) -> None:
+        """Stores a changed offset of a client that stays at its origin, or stays away."""
+        floor = self.floors.get(known.origin)
+        self._release(web_client, known)
+        self._put(web_client, offset)
+        if floor is not None:  # releasing the origin's only client has dropped it
+            self.floors[known.origin] = floor
+
     def _remove(self, web_client: bytes, offset: WebOffset) -> None:
         self.offsets.remove(web_client)
         self._release(web_client, offset)
@@ -201,6 +210,7 @@ class WebOffsets:
             number = self.away[web_client]
             self._away_by_app.remove(app, range(number, number + 1), size)
             self.away.discard(web_client)
+            self._due_ms = 0  # the next in order may have left earlier, if `_replace` has moved it
             return
         self.held[offset.origin].discard(web_client)
         if not self.held[offset.origin]:
@@ -238,6 +248,11 @@ FrozenOffset = tuple[bytes, AdmittedOffset]
 
 def _away(known: WebOffset, mark: Mark, digests: tuple[int, ...] | None, time_ms: int) -> WebOffset:
     return WebOffset(mark, known.sockets, digests, 0, 0, max(time_ms, 1)).with_admissions(known.admissions)
+
+
+def _without_socket(known: WebOffset, socket: bytes) -> WebOffset:
+    """Drops the socket ID of a failed connection attempt, so that it displaces none that an event may exclude."""
+    return replace(known, sockets=tuple([each for each in known.sockets if each != socket]) or known.sockets)
 
 
 def _is_forgotten(offset: WebOffset, time_ms: int) -> bool:
