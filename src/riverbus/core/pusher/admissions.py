@@ -51,7 +51,7 @@ class Admission(NamedTuple):
     follows_gap: bool = False  # a client that resumes by name may have been subscribed before, without an admission
 
 
-class _Group(NamedTuple):
+class _AdmissionRow(NamedTuple):
     """Equal admissions, as a list stores them."""
 
     ms: int
@@ -61,7 +61,7 @@ class _Group(NamedTuple):
     follows_gap: bool = False  # omitted if false
 
 
-_packed = msgpack.Decoder(list[_Group])
+_packed = msgpack.Decoder(list[_AdmissionRow])
 
 Admissions: TypeAlias = dict[bytes, Admission]  # by `digest_of` a channel's name
 
@@ -158,7 +158,7 @@ def pack(admissions: Mapping[bytes, Admission]) -> bytes:
     groups = defaultdict[Admission, bytes](bytes)
     for digest, admission in admissions.items():
         groups[admission] += digest
-    rows = [_Group(*each.floor, each.stamp, digests, each.follows_gap) for each, digests in groups.items()]
+    rows = [_AdmissionRow(*each.floor, each.stamp, digests, each.follows_gap) for each, digests in groups.items()]
     return msgpack.encode([row if row.follows_gap else row[:-1] for row in rows])
 
 
