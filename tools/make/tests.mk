@@ -39,6 +39,8 @@ SANITIZED := build/sanitized
 LUA_TESTS := $(wildcard tests/core/sessions/test_lua*.py tests/core/handlers/test_*script*.py tests/core/handlers/test_functions.py) \
 	tests/clients/test_script_libraries.py
 
+# Fake stacks are off, because the recursion guard measures the depth by the address of a local variable.
+ASAN_OPTIONS := detect_leaks=0:detect_stack_use_after_return=0
 sanitize: setup  ## Run the Lua tests under AddressSanitizer
 	RUSTC_BOOTSTRAP=_native $(CARGO) rustc $(CARGO_FLAGS) --config profile.quick.package.riverbus-native.strip=false \
 		--features sanitize,pyo3/extension-module -- -Zsanitizer=address -Zexternal-clangrt
@@ -46,7 +48,7 @@ sanitize: setup  ## Run the Lua tests under AddressSanitizer
 	mkdir -p $(SANITIZED)
 	cp -Rp src/riverbus $(SANITIZED)
 	cp native/target/quick/lib_native.so $(SANITIZED)/riverbus/_native.*.so
-	PYTHONPATH=$(CURDIR)/$(SANITIZED) LD_PRELOAD=$$(gcc -print-file-name=libasan.so) ASAN_OPTIONS=detect_leaks=0 \
+	PYTHONPATH=$(CURDIR)/$(SANITIZED) LD_PRELOAD=$$(gcc -print-file-name=libasan.so) ASAN_OPTIONS=$(ASAN_OPTIONS) \
 		$(PYTEST) --capture=sys -m 'not variation and not long' $(LUA_TESTS) $(PYTEST_FLAGS)
 
 # SEED=N repeats a run.
