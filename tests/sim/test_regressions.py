@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from riverbus._native import Raft
 from riverbus.core.consensus.snapshot_keeper import SnapshotKeeper
 from riverbus.messages.peer import Health, PeerMessage, RaftMessage
 from riverbus.sim.scenario import Story
+
+MSG_TIMEOUT_NOW = 14  # eraftpb.MessageType
 
 
 def publish_until_a_second_snapshot_then_lose_power_in_its_turn(monkeypatch: pytest.MonkeyPatch) -> Story:
@@ -126,3 +129,23 @@ def test_a_removed_node_is_needed_until_its_removal_is_on_disk() -> None:
     assert clock.run_until(clock.now + 60.0, lambda: three.id not in replica.electorate.peers)
     assert engine.membership.regrouping.departing == {three.id}
     assert clock.run_until(clock.now + 1.0, lambda: not engine.membership.regrouping.departing)
+
+
+def test_a_transfer_of_leadership_survives_a_lost_call_to_campaign() -> None:
+    story = Story()
+    story.carry_out("cluster nodes=3")
+    first, _, third = story.world.nodes
+    lost = []
+
+    def is_first_call(_, message):
+        if lost or type(message) is not RaftMessage or Raft.peek(message.data)[0] != MSG_TIMEOUT_NOW:
+            return False
+        lost.append(message)
+        return True
+
+    story.world.network.is_dropped = is_first_call
+    first.input().shards[0].replica.transfer(3)
+    story.carry_out("wait 0.3")
+    assert lost
+    assert third.engine.shards[0].replica.is_leader
+    story.end()

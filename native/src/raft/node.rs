@@ -157,11 +157,24 @@ impl Node {
         if self.is_leader() || self.may_campaign() {
             self.raw.tick();
         }
+        self.remind_transferee();
     }
 
     /// Takes the place of a tick that counts for no timeout. A leader still sends heartbeats: its followers' time runs.
     pub fn rest(&mut self) {
         self.raw.ping();
+        self.remind_transferee();
+    }
+
+    /// Repeats `MsgTimeoutNow`, which raft-rs sends only once. If it is lost, or the transferee cannot campaign yet, all
+    /// writes would wait until the transfer times out. A transferee that has campaigned ignores it for its old term.
+    fn remind_transferee(&mut self) {
+        let raft = &mut self.raw.raft;
+        let has_whole_log =
+            |peer: &u64| raft.prs().get(*peer).is_some_and(|it| it.matched == raft.raft_log.last_index());
+        if let Some(transferee) = raft.lead_transferee.filter(has_whole_log) {
+            raft.send_timeout_now(transferee);
+        }
     }
 
     /// Does nothing on a node without a vote: raft-rs would let it win.
