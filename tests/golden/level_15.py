@@ -63,9 +63,11 @@ _CLOCKS = (
     XAdd(b"15:after", _JOB),
     JUMP,
 )
+_ADMITTED = b"\x94\x05\x00\x00\xc4\x08a digest"
+_ADMITTED_AFTER_GAP = b"\x95\x06\x00\x00\xc4\x08digest 2\xc3"
 _ADMISSIONS = (
     WebClientOpen(b"1:admitted", b"15.1", 15, (1, 1)),
-    WebClientAdmitted(b"1:admitted", b"15.1", b"\x91\x94\x05\x00\x00\xc4\x08a digest"),
+    WebClientAdmitted(b"1:admitted", b"15.1", b"\x92" + _ADMITTED + _ADMITTED_AFTER_GAP),
     WebClientAdmitted(b"1:admitted", b"15.0", b"\x90"),  # of another connection, so it does nothing
     WebClientLeft(b"1:admitted", b"15.1"),
     WebClientOpen(b"1:admitted", b"15.2", 15, (1, 1)),
