@@ -2,7 +2,7 @@
 
 use pyo3::exceptions::{PyIndexError, PyValueError};
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyString, PyTuple};
+use pyo3::types::{PyBytes, PyDict, PyList, PyString};
 use pyo3::{PyTraverseError, PyVisit, intern};
 
 use super::connection::Connection;
@@ -171,16 +171,23 @@ impl Tickets {
         self.notify(py)
     }
 
-    /// Reserves a slot for a read. `name` is the command's name, or a function that returns it for the command.
-    fn add_read<'py>(
+    /// Reserves slots for `commands[start:end]`, up to the first one whose type is not in `names`, and returns how many.
+    /// `names` has each type's name, or a function that returns it for the command.
+    fn add_reads<'py>(
         &mut self,
-        reader: Bound<'py, Connection>,
-        command: &Bound<'py, PyTuple>,
-        name: Bound<'py, PyAny>,
-    ) -> PyResult<()> {
-        let name = if name.is_callable() { name.call1((command,))? } else { name }.cast_into::<PyString>()?;
-        self.push(Ticket::reserve(reader, READ, 1, size_of(command, ITEM_BYTES), name));
-        Ok(())
+        reader: &Bound<'py, Connection>,
+        commands: &Bound<'py, PyList>,
+        start: usize,
+        end: usize,
+        names: &Bound<'py, PyDict>,
+    ) -> PyResult<usize> {
+        for at in start..end {
+            let command = commands.get_item(at)?;
+            let Some(name) = names.get_item(command.get_type())? else { return Ok(at - start) };
+            let name = if name.is_callable() { name.call1((&command,))? } else { name }.cast_into::<PyString>()?;
+            self.push(Ticket::reserve(reader.clone(), READ, 1, size_of(command.cast()?, ITEM_BYTES), name));
+        }
+        Ok(end - start)
     }
 
     /// Returns the size of the encoded reply, or 0 if the connection's pipeline has to take the read over.

@@ -110,7 +110,7 @@ pub struct Connections {
     kinds: std::sync::Arc<Kinds>,
 }
 
-/// A turn's input. `writers` and `readers` have the connection of each command.
+/// A turn's input. `writers` has the connection of each write, and `readers` that of each list of reads.
 #[derive(IntoPyObject)]
 struct Sorted<'py>(List<'py>, List<'py>, List<'py>, List<'py>, Bound<'py, PyDict>, i64);
 
@@ -185,13 +185,11 @@ impl Connections {
                 true => (&kinds.blocking_writes, 1),
                 false => (&kinds.reads, if taken == 0 { read_room } else { 0 }),
             };
-            for command in commands.iter().skip(taken).take(room) {
-                if !others.contains(&kind_of(&command)) {
-                    break;
-                }
-                budget_us -= INPUT_US;
-                readers.append(&connection).and(reads.append(command))?;
-                taken += 1;
+            let count = commands.iter().skip(taken).take(room).take_while(|it| others.contains(&kind_of(it))).count();
+            if count > 0 {
+                budget_us -= INPUT_US * count as i64;
+                readers.append(&connection).and(reads.append(commands.get_slice(taken, taken + count)))?;
+                taken += count;
             }
             if taken > 0 {
                 budget_us -= INPUT_US;

@@ -145,8 +145,13 @@ class Tickets:
     def reply(self, replies: Sequence[Reply], is_final: bool) -> int:
         """Unless `is_final`, the writes stay in flight until `confirm`. Returns how many commands it has answered."""
     def confirm(self) -> None: ...
-    def add_read(self, reader: Connection, command: Command, name: str | Callable[[Any], str]) -> None:
-        """Counts a read as in flight, and reserves its reply slot."""
+    def add_reads(
+        self, reader: Connection, commands: list[Command], start: int, end: int, names: dict[type, Any]
+    ) -> int:
+        """Counts the reads in `commands[start:end]` as in flight, and reserves their reply slots. Returns their number.
+
+        It stops at a type that is not in `names`, which has each type's `Facts.name`.
+        """
     def answer_read(self, at: int, reply: Reply, bytes_max: int) -> int:
         """Returns the size of the encoded reply, or 0 if the connection's pipeline has to take the read over."""
     def notify(self) -> None:
@@ -172,11 +177,12 @@ class Connections:
         """The types of commands that `sort` takes. Each write comes with the `is_plain` and `name` of its facts."""
     def sort(
         self, connections: list[_Session], inputs: list[list[Command]], now: float, budget_us: int
-    ) -> tuple[list[_Session], list[Command], list[_Session], list[Command], dict[_Session, list[Command]], int]:
+    ) -> tuple[list[_Session], list[Command], list[_Session], list[list[Command]], dict[_Session, list[Command]], int]:
         """Takes the plain writes, or else the reads, with which each input begins, as far as they may start now.
 
         One blocking write may follow the plain writes. It is listed with the reads.
-        Returns writers and their writes, readers and their reads, the rest of each input, and the rest of the budget.
+        Returns the writer of each write, the writes, the readers, a list of reads for each reader, the rest of each
+        input, and the rest of the budget.
         """
     def plain_writes(self, first: Command, behind: Sequence[Command], at: int) -> list[Command]:
         """`first` and the commands from `behind[at]` on, as far as they are plain writes that fit into one batch."""

@@ -285,7 +285,7 @@ class Registry(Delivery):
         return left
 
     def _start_batched(
-        self, senders: list[Session], commands: list[Command], left: dict[Session, list[Command]]
+        self, senders: list[Session], inputs: list[list[Command]], left: dict[Session, list[Command]]
     ) -> None:
         """Starts reads, commands without keys, scripts and blocking writes. Adds to `left` those that may have to wait.
 
@@ -297,49 +297,56 @@ class Registry(Delivery):
         tickets = Tickets()
         claimed = self.blocked.claims.newest
         read_names = self._read_names
-        last_reader = checked = None
-        for session, asked in zip(senders, commands, strict=True):
-            if session is not checked:  # an earlier command may have changed it since the Rust extension checked it
-                checked = session
-                is_ready = session.is_direct and not session.is_alone and session not in left
-                database = session.database
-                has_checks = bool(claimed) or session.rights is not None
-            command = in_database(asked, database) if database else asked
-            must_wait = not is_ready or (has_checks and self._is_held(session, asked, command))
-            if not must_wait and (read_name := read_names.get(type(asked))) is not None:
-                tickets.add_read(session, command, read_name)
-                reads.append(command)
-                last_reader = session
-                continue
+        for session, commands in zip(senders, inputs, strict=True):
+            at, end = 0, len(commands)
+            has_reads = False
+            is_ready = session not in left
+            # A command that runs here may change what the Rust extension has checked.
+            while at < end and is_ready and session.is_direct and not session.is_alone:
+                asked = commands[at]
+                command = in_database(asked, session.database) if session.database else asked
+                has_checks = claimed or session.rights is not None
+                if has_checks and self._is_held(session, asked, command):
+                    break
+                if type(asked) in read_names:
+                    commands[at] = command
+                    count = tickets.add_reads(
+                        session, commands, at, at + 1 if has_checks or session.database else end, read_names
+                    )
+                    reads += commands[at : at + count]
+                    at += count
+                    has_reads = True
+                    continue
 
-            facts = FACTS[type(asked)]
-            kind = self._kinds.get(type(asked))
-            if kind is not None and kind.takes is not None and not kind.takes(session, command):
-                kind = None
-            if must_wait or (kind is None and self.queue.left <= 0):
-                must_wait = True
-            elif facts.order is _READ:
-                must_wait = kind is not None and session.reads_in_flight > 0
-            elif type(asked) in FREE:
-                must_wait = type(asked) in AFTER_MESSAGES and session.protocol == 3 and session.is_subscriber
-                must_wait |= session.reply_bytes > limits.OUTBOX_HIGH_BYTES
-            else:
-                must_wait = kind is None or bool(self.backend.view.full_shards)
+                facts = FACTS[type(asked)]
+                kind = self._kinds.get(type(asked))
+                if kind is not None and kind.takes is not None and not kind.takes(session, command):
+                    kind = None
+                if kind is None and self.queue.left <= 0:
+                    must_wait = True
+                elif facts.order is _READ:
+                    must_wait = kind is not None and session.reads_in_flight > 0
+                elif type(asked) in FREE:
+                    must_wait = type(asked) in AFTER_MESSAGES and session.protocol == 3 and session.is_subscriber
+                    must_wait |= session.reply_bytes > limits.OUTBOX_HIGH_BYTES
+                else:
+                    must_wait = kind is None or bool(self.backend.view.full_shards)
+                if must_wait:
+                    break
 
-            if must_wait:
-                left.setdefault(session, []).append(asked)
-                is_ready = False
-            elif kind is not None:
-                name = facts.name if isinstance(facts.name, str) else facts.name(command)
-                self.counters.commands[name] += 1
-                batches[kind].append(kind(session, command, name, facts.keys_of(command)))
-                is_ready = not kind.is_alone
-            else:
-                if session is last_reader and facts.order is _READ:  # it must not overtake its connection's reads
+                at += 1
+                if kind is not None:
+                    name = facts.name if isinstance(facts.name, str) else facts.name(command)
+                    self.counters.commands[name] += 1
+                    batches[kind].append(kind(session, command, name, facts.keys_of(command)))
+                    is_ready = not kind.is_alone
+                    continue
+                if has_reads and facts.order is _READ:  # it must not overtake its connection's reads
                     self._batched_reads.start(self, reads, tickets)
-                    reads, tickets, last_reader = [], Tickets(), None
+                    reads, tickets, has_reads = [], Tickets(), False
                 session.pipeline.run(facts, command)
-                checked = None
+            if at < end:
+                left.setdefault(session, []).extend(commands[at:])
         if reads:
             self._batched_reads.start(self, reads, tickets)
         for kind, batch in batches.items():
@@ -373,8 +380,8 @@ class Registry(Delivery):
             command = in_database(asked, session.database) if session.database else asked
             if has_checks and self._is_held(session, asked, command):
                 break
-            tickets.add_read(session, command, names[type(asked)])
             reads.append(command)
+            tickets.add_reads(session, reads, len(reads) - 1, len(reads), names)
             queue.left -= FACTS[type(asked)].cost_us
         if reads:
             self._batched_reads.start(self, reads, tickets)
@@ -651,10 +658,10 @@ def _opening_sequences(sessions: list[Session], inputs: list[list[Command]], res
     return found
 
 
-def _without(some: _Inputs, senders: list[Session], commands: list[Command]) -> tuple[list[Session], list[Command]]:
-    """Returns the parallel lists `senders` and `commands` without the items of the sessions in `some`."""
+def _without[Sent](some: _Inputs, senders: list[Session], sent: list[Sent]) -> tuple[list[Session], list[Sent]]:
+    """Returns the parallel lists `senders` and `sent` without the items of the sessions in `some`."""
     is_kept = [session not in some for session in senders]
-    return list(compress(senders, is_kept)), list(compress(commands, is_kept))
+    return list(compress(senders, is_kept)), list(compress(sent, is_kept))
 
 
 def _write_each(outputs: Sequence[Output], pieces: Sequence[bytes]) -> None:

@@ -153,7 +153,7 @@ class ClientConnection(ClientSocket):
         user = session.user  # this user's rate limit is charged, even if one of the commands switches to another user
         if session.is_authenticated and 0 < size < limits.QUICK_BYTES:
             commands = protocol.receive_data(data)
-            session.handle(commands)
+            self._execute(session, commands)
         else:
             commands = self._handle_metered(session, data)
         if self._budget is not None:
@@ -166,6 +166,13 @@ class ClientConnection(ClientSocket):
             session.registry.client_memory.weigh(session)
         self._maybe_set_reader(session)
         self.after_input(session)
+
+    def _execute(self, session: Session, commands: list[Command]) -> None:
+        """Starts commands in batches, unless MONITOR must see each of them or the connection is about to end."""
+        if self._protocol.is_traced or self.is_ending:
+            session.handle(commands)
+        else:
+            session.registry.receive([session], [commands])
 
     def _maybe_set_reader(self, session: Session) -> None:
         """Lets the Rust extension read and parse this socket's small chunks, if the connection qualifies.
@@ -204,7 +211,7 @@ class ClientConnection(ClientSocket):
         if not session.is_authenticated:
             self._clients.stranger_commands += len(commands)
             self._asked += len(commands)
-        session.handle(commands)
+        self._execute(session, commands)
         cost_s = thread_time() - began
         self._clients.busy_s += cost_s
         self._cost_s = max(cost_s, self._cost_s / 2)
