@@ -196,9 +196,13 @@ def test_as_many_are_waited_for_as_came_last_time_but_not_for_long() -> None:
         node.now += STEP_S
     assert node.now >= LINGER_S, "the third may still come"
     node.arrive(2)
-    node.turn()
     assert node.turn(), "the last time two came"
-    assert node.sizes == [3, 2, 2]
+    node.arrive(3)
+    assert not node.turn(), "the load is growing"
+    node.arrive(1)
+    assert not node.turn()
+    assert node.turn()
+    assert node.sizes == [3, 2, 2, 4]
 
 
 def test_the_same_publishes_in_fewer_batches_are_not_waited_for() -> None:

@@ -4,8 +4,8 @@ A log entry, an fsync and a peer message cost nearly the same for one write as f
 makes new writes wait in two phases:
 
 1. They wait for the commit in flight to finish, for at most COMMIT_WAIT_S.
-2. They "linger" until as many writes have arrived as the last commit contained, for at most LINGER_S. If no more writes
-   are expected, they linger only until a turn passes without new writes.
+2. They "linger" until as many writes have arrived as the last commit contained, for at most LINGER_S. If more than that
+   have arrived, the load is growing, so they linger until a turn passes without new writes.
 
 For example, if the last commit answered 50 clients, the leader expects about 50 new writes soon, and does not start a
 round for the first three. Writes that add up to COMMIT_BYTES skip both phases.
@@ -126,7 +126,7 @@ class GroupCommit:
             self._linger_until = None
             return self._wait_until(self._overdue_at)
 
-        # Phase 2: wait for as many writes as the last commit had, and then for a turn without new writes.
+        # Phase 2: wait for as many writes as the last commit had, and after more for a turn without new writes.
         if has_room:
             if self._linger_until is None:
                 self._expected += self._overlapping
@@ -138,7 +138,7 @@ class GroupCommit:
             are_writes_missing = self._arrivals < self._expected
             if has_time and are_writes_missing:
                 return self._wait_until(self._linger_until)
-            if has_time and are_still_arriving:
+            if has_time and are_still_arriving and self._arrivals > self._expected:
                 self._touch()
                 return True
             if self._is_long and are_writes_missing:  # the long linger did not bring the expected writes

@@ -47,7 +47,8 @@ class CoreBase(ABC):
         self.timers = Timers()
         # Cheaper than a method, and every write calls it.
         self.time: Callable[[], float] = partial(getattr, self.timers, "now")
-        self._touch = touch
+        self._request_turn = touch
+        self._is_firing_timers = False
         self._links = links
         self._replicas: Sequence[Replica] = ()  # indexed by shard; empty in a gateway
         self._reservations: Reservations | None = None
@@ -68,7 +69,9 @@ class CoreBase(ABC):
         """
         timers = self.timers
         if timers.next_at is not None and timers.next_at <= timers.now:
+            self._is_firing_timers = True
             timers.fire()
+            self._is_firing_timers = False
         self.do_work()
         if after_work is not None:
             after_work()
@@ -78,6 +81,11 @@ class CoreBase(ABC):
         if self._has_feeds:
             self._write_feeds()
         return timers.next_at
+
+    def _touch(self) -> None:
+        """Requests a turn. A timer's callback needs none, because the work of its own turn is still to come."""
+        if not self._is_firing_timers:
+            self._request_turn()
 
     @abstractmethod
     def do_work(self) -> None:
