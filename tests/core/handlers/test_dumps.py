@@ -122,6 +122,25 @@ def test_each_way_restores_and_dumps(way, name):
     assert client.ask("TTL", "k") == 9
 
 
+def test_short_values_share_a_sequence_and_other_values_keep_their_places():
+    client = Client()
+    logged = []
+    route = client.node.shards[0].route
+    submit = route.submit
+    route.submit = lambda write, now: logged.append(write.commands[0]) or submit(write, now)
+    short = [parsed("RESTORE", f"k{number}", 0, TEXT) for number in range(50)]
+    assert client.connection.do(*short) == [b"OK"] * 50
+    [sequence] = logged
+    assert sequence.is_sequence
+
+    pipeline = []
+    for payload in (LIST, GROUPS, TEXT[:-1], LARGE_LIST, TEXT):
+        pipeline += parsed("RESTORE", "k0", 0, payload, "REPLACE"), parsed("TYPE", "k0"), parsed("EVAL", "return 1", 0)
+    replies = client.connection.do(*pipeline)
+    assert replies[1::3] == [b"list", b"stream", b"stream", b"list", b"string"]
+    assert [reply == b"OK" for reply in replies[::3]] == [True, True, False, True, True]
+
+
 @each_way
 def test_a_refused_payload_is_not_logged(way):
     client = Client()

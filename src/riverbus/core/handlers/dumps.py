@@ -30,7 +30,7 @@ from riverbus.messages import BusError, ErrorReply, Reply
 
 def restore(session: Session, command: RestoreKey) -> Reply:
     registry = session.registry
-    if (short := _unpack_now(registry, command)) is not None:
+    if (short := unpack_now(registry, command)) is not None:
         return short.result if isinstance(short.result, ErrorReply) else write_to(session, None, short.result)
     pending = PendingReply(session.pipeline.owner, Order.WRITE, 1, len(command.payload))
     session.pipeline.expect(pending, is_alone=True)
@@ -49,7 +49,7 @@ def restore(session: Session, command: RestoreKey) -> Reply:
     return NOTHING
 
 
-def _unpack_now(registry: Registry, command: RestoreKey) -> Unpacked | None:
+def unpack_now(registry: Registry, command: RestoreKey) -> Unpacked | None:
     """Unpacks a short value at the cost of this turn. None if it is large."""
     steps = unpack(command, limits.RESTORE_SHORT_BYTES)
     try:

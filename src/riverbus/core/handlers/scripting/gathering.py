@@ -36,6 +36,7 @@ from riverbus.commands import (
 from riverbus.commands.scripts import Step
 from riverbus.core.access.rights import Denial
 from riverbus.core.handlers.connection import caching
+from riverbus.core.handlers.dumps import unpack_now
 from riverbus.core.handlers.listings import as_listing
 from riverbus.core.handlers.parts import COUNTED, SEEDED, bounded
 from riverbus.core.handlers.scripting.jobs import SlowReason
@@ -56,7 +57,7 @@ from riverbus.messages import ErrorReply, Reply
 
 FoundScripts = dict[tuple[str, bytes], Script]  # by command and script; it lasts for one turn
 
-_NEED_PREPARING = APPENDING | COUNTED | MAY_BLOCK | SEEDED
+_NEED_PREPARING = APPENDING | COUNTED | MAY_BLOCK | SEEDED | {commands.RestoreKey}
 _RETURN_ENTRIES = (ON_STREAMS & KEY_READS) | {commands.XClaim, commands.XReadGroup}  # any number of them
 _ONLY_SHARD = frozenset({0})
 _new = tuple.__new__  # makes a named tuple in half the time
@@ -73,6 +74,7 @@ class GatheredPipeline:
     size = 0
     work = 0  # by the count of commands, in small writes
     is_mixed = False  # see `ScriptCalls`
+    _needs_log = False  # a step cannot run on a draft
     slow_reason: SlowReason | None = None  # all commands are scripts that take the slow path, and have no step
 
     def __init__(self, session: Session, found: FoundScripts, may_mix: bool) -> None:
@@ -147,7 +149,7 @@ class GatheredPipeline:
 
     def _need_draft(self) -> None:
         """Notes that the next step can run only on a draft. Raises _OwnWay if an earlier step cannot."""
-        if self.pops:
+        if self._needs_log:
             raise _OwnWay
         self.is_logged = False
 
@@ -251,6 +253,8 @@ class GatheredPipeline:
         """Returns a command on keys as the log takes it, or None for a publish that is in no log. Raises _OwnWay."""
         kind = type(command)
         view = self._session.backend.view
+        if kind is commands.RestoreKey:
+            return self._unpacked(command)
         if kind in MAY_BLOCK and may_block(command):
             self._add_pop(command)
         if kind in APPENDING and view.has_special_rules:
@@ -260,6 +264,16 @@ class GatheredPipeline:
             if ack == NONE:
                 return None
         return bounded(self._session.registry, command)  # type: ignore[no-any-return]
+
+    def _unpacked(self, command: commands.RestoreKey) -> commands.RestoreValue:
+        """Returns a RESTORE as a logged sequence takes it. Raises _OwnWay for a stream, or a large or invalid value."""
+        registry = self._session.registry
+        short = unpack_now(registry, command) if self.is_logged and registry.queue.left > 0 else None
+        if short is None or not isinstance(short.result, commands.RestoreValue):
+            raise _OwnWay
+        self.size += max(0, short.size - len(command.payload))  # the payload may be compressed
+        self._needs_log = True
+        return short.result
 
     def _add_pop(self, pop: Command) -> None:
         """Notes a blocking pop that is likely to find an element. Raises _OwnWay for any other blocking command.
@@ -281,6 +295,7 @@ class GatheredPipeline:
             stored: StoredKey | None = session.backend.query(0, KeySummary(key, True))
             if stored is not None or key in self._written:
                 self.pops[len(self.steps)] = key, None if stored is None else stored.expire_ms
+                self._needs_log = True
                 return
         raise _OwnWay
 
