@@ -267,9 +267,10 @@ impl<'py> Effects<'py> {
     }
 }
 
-/// Writes the msgpack of bytes or of an integer. None for any other value.
+/// Writes the msgpack of None, of bytes or of an integer. None for any other value.
 fn pack_scalar(out: &mut Vec<u8>, value: &Any<'_>) -> Option<()> {
     match value.cast_exact::<PyBytes>() {
+        Err(_) if value.is_none() => rmp::encode::write_nil(out).ok(),
         Ok(bytes) => rmp::encode::write_bin(out, bytes.as_bytes()).ok(),
         Err(_) => rmp::encode::write_sint(out, value.cast_exact::<PyInt>().ok()?.extract().ok()?).ok().map(drop),
     }

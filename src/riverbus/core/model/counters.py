@@ -15,11 +15,11 @@ from __future__ import annotations
 
 from collections import defaultdict, deque
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import accumulate
 
 import msgspec
-from msgspec import field
 
 from riverbus._native import observe_latency
 from riverbus.commands import FACTS, Command, Publish, count_of, name_of
@@ -126,7 +126,8 @@ class LostHistory(msgspec.Struct, frozen=True):
     client: str
 
 
-class Latency(msgspec.Struct, eq=False):
+@dataclass(slots=True, eq=False)
+class Latency:
     """How long commands of one name took until they were answered, waiting for disks included.
 
     `counts[n]` counts those that took less than 2**n microseconds, and not less than half of that. The clock is read
@@ -177,11 +178,12 @@ _LATENCY = "latency of "
 _tally = partial(defaultdict[str, int], int)
 
 
-class Counters(msgspec.Struct, eq=False):
+@dataclass(slots=True, eq=False)  # every read counts here, and assigning to a field of a `Struct` is slower
+class Counters:
     """All totals since the start. `commands` counts pipelined publishes one by one."""
 
     dropped: dict[str, int] = field(default_factory=lambda: dict.fromkeys(REASONS, 0))
-    last_dropped: dict[str, str] = {}  # by reason: the client that it happened to last
+    last_dropped: dict[str, str] = field(default_factory=dict)  # by reason: the client that it happened to last
     gaps: deque[LostHistory] = field(default_factory=lambda: deque(maxlen=GAPS_KEPT))
     commands: defaultdict[str, int] = field(default_factory=_tally)
     commands_per_second: float = 0.0

@@ -78,7 +78,7 @@ def execute_sequence(space: Keyspace, sequence: Transaction) -> Lookups[Outcome]
             has_found_nothing = (outcome is None or outcome is NULL_ARRAY) and may_block(command)
             if outcome is OUT_OF_MEMORY or has_found_nothing:
                 break
-            size = _size_of(outcome)
+            size = len(outcome) if type(outcome) is bytes else _size_of(outcome)
             if size > limits.DEFERRED_REPLY_BYTES:  # the node encodes only the last reply in steps
                 work_max = 0
         entry.reply_bytes += size

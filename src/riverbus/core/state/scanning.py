@@ -229,7 +229,8 @@ class Selection:
         """Returns the names as clients know them, in an order that all replicas share. It may keep only one type."""
         if type_name is not None:
             listed = {name: key for name, key in listed.items() if key.type_name.encode() == type_name}
-        return [name.removeprefix(self._prefix) for name in sorted(listed)]
+        names = sorted(listed)
+        return [name.removeprefix(self._prefix) for name in names] if self._prefix else names
 
 
 # --- commands that run alone, while entries are applied ---------------------------------------------------------------

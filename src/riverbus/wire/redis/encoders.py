@@ -31,6 +31,7 @@ _REPLY_TYPES = (  # the most frequent first
 class Resp2Encoder(RespEncoder):
     """RESP2: https://redis.io/docs/latest/develop/reference/protocol-spec/"""
 
+    __slots__ = ()
     key = "resp2"
 
     def __new__(cls) -> Self:
@@ -47,6 +48,7 @@ class Resp2Encoder(RespEncoder):
 class Resp3Encoder(Resp2Encoder):
     """RESP3: https://github.com/redis/redis-specifications/blob/master/protocol/RESP3.md"""
 
+    __slots__ = ()
     key = "resp3"
 
 

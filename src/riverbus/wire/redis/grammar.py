@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
+from functools import partial
 from typing import Any, TypeAlias
 
 from riverbus.commands import Command
@@ -118,16 +119,18 @@ class Arguments:
     def parser(self, first: int) -> Parse:
         """`first` is the index of the first argument behind the command's name."""
         end = first + len(self._readers)
+        readers = list(enumerate(self._readers, first))
+        make = partial(self._kind, **self._fixed) if self._fixed else self._kind
 
         def parse(args: list[bytes]) -> Command:
             if self._optional is not None and len(args) > end + 1:
                 raise CommandError(SYNTAX_ERROR) if self._too_many is None else self._too_many(args, end + 1)
             last = () if self._optional is None or len(args) == end else (self._optional(args[end]),)
-            values = [read(arg) for read, arg in zip(self._readers, args[first:end], strict=True)]
+            values = [read(args[at]) for at, read in readers]
             if self._tail is not None:
                 values.append(self._tail(args[end:]))
-            given = {} if self._options is None else self._options.read(args, end)
-            return self._kind(*values, *last, **self._fixed | given)
+            values += last
+            return make(*values) if self._options is None else make(*values, **self._options.read(args, end))
 
         return parse
 

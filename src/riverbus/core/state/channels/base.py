@@ -51,6 +51,7 @@ class _Level:
 class BaseStore(ChannelStore, ABC):
     """Channels by their names, and the ways in which commands find, open and move them."""
 
+    __slots__ = ("__dict__", "clock", "database_flushes", "hidden")  # every command reads these, and slots are faster
     level = cast("int", _Level())  # of the shard's log
 
     def __init__(self, volume: Volume, partitions: list[dict[bytes, Channel]], restore_gaps: RestoreGaps) -> None:
