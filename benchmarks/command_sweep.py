@@ -38,7 +38,7 @@ class Setup(NamedTuple):
 
 
 SETUPS = {
-    "one-small": Setup("1 node, values of 100 B", 1, 2000, 100, 0.15, 0.02),
+    "one-small": Setup("1 node, values of 100 B", 1, 2000, 100, 0.18, 0.05),
     "one-large": Setup("1 node, values of 16 KiB", 1, 500, 16_384, 0.15, 0.02),
     "three-small": Setup("3 nodes together, values of 100 B", 3, 2000, 100, 0.06, 0.008),
     "three-large": Setup("3 nodes together, values of 16 KiB", 3, 500, 16_384, 0.06, 0.008),

@@ -102,9 +102,9 @@ class ReadBatch:
         registry.queue.left -= max(0, self._tickets.size // ITEM_BYTES - len(self.commands))
         usec = (registry.backend.time() - self._began) * 1e6
         is_for_slowlog = 0 <= registry.settings.slow_usec <= usec
-        unanswered = enumerate(self.commands)
+        unanswered = iter(range(len(self.commands)))
         if error is not None or is_for_slowlog or self._adopted:
-            for at, _ in unanswered:
+            for at in unanswered:
                 self._hand_over(at, error)
             return
         answer_next = partial(self._answer_short, unanswered)
@@ -117,7 +117,7 @@ class ReadBatch:
             observe_latency(registry.counters.latencies[name], usec, count)
         answered.notify()
 
-    def _answer_short(self, unanswered: Iterator[tuple[int, Command]]) -> int | None:
+    def _answer_short(self, unanswered: Iterator[int]) -> int | None:
         """Answers reads in order, and returns the position of the first that needs its pipeline."""
         registry = self._registry
         queue = registry.queue
@@ -125,9 +125,11 @@ class ReadBatch:
         space = machines_of(registry)[self.shard].keyspace
         now_ms = read_time_ms(registry, self.shard)
         answer = self._tickets.answer_read
-        for at, command in unanswered:
+        commands = self.commands
+        for at in unanswered:
             if queue.left <= 0:
                 return at
+            command = commands[at]
             hits_before = counters.keyspace_hits
             misses_before = counters.keyspace_misses
             try:

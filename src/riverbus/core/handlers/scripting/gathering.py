@@ -70,14 +70,13 @@ class _OwnWay(Exception):
 class GatheredPipeline:
     """The commands of a sequence, as the client has sent them, and a step for each. Its dicts are by position."""
 
-    shard = 0
-    size = 0
-    work = 0  # by the count of commands, in small writes
-    is_mixed = False  # see `ScriptCalls`
-    _needs_log = False  # a step cannot run on a draft
-    slow_reason: SlowReason | None = None  # all commands are scripts that take the slow path, and have no step
-
     def __init__(self, session: Session, found: FoundScripts, may_mix: bool) -> None:
+        self.shard = 0
+        self.size = 0
+        self.work = 0  # by the count of commands, in small writes
+        self.is_mixed = False  # see `ScriptCalls`
+        self.slow_reason: SlowReason | None = None  # all commands are scripts for the slow path, and have no step
+        self._needs_log = False  # a step cannot run on a draft
         self.commands: list[Command] = []
         self.steps: list[Step] = []
         self.known: dict[int, Reply] = {}  # replies that need no leader. Other commands without a step run at the node
@@ -88,6 +87,7 @@ class GatheredPipeline:
         self._has_cold_keys = self.is_logged and keyspace_of(session.registry, 0).store.absent > 0
         self._written: set[bytes] = set()  # by the steps before the last blocking pop
         self._session = session
+        self._is_restricted = session.rights is not None
         self._found = found
         self._database = session.database
         self._sequencing: Sequencing | None = session.pipeline.sequencing
@@ -125,7 +125,7 @@ class GatheredPipeline:
         if size > limits.SEQUENCE_COMMAND_BYTES and kind is not Eval:
             raise _OwnWay
         step: Step
-        if self._session.rights is not None and self._is_denied(command):
+        if self._is_restricted and self._is_denied(command):
             step = None
         elif kind in ON_KEYS:
             step = in_database(command, self._database) if self._database else command
@@ -133,7 +133,7 @@ class GatheredPipeline:
                 self._check_pops(step)
             if kind in _NEED_PREPARING:
                 step = self._prepared(step)
-            is_doubtful = kind in ON_STREAMS or self._has_cold_keys or self._session.rights is not None
+            is_doubtful = kind in ON_STREAMS or self._has_cold_keys or self._is_restricted
             if is_doubtful and self.is_logged and step is not None and not self._may_log(command, step):
                 self._need_draft()
         elif kind is Eval:

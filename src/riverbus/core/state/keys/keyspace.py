@@ -158,7 +158,8 @@ class Keyspace(BaseKeyspace):
             if self.counts_reads:
                 uses.count(name, None)
             return None
-        uses.counters.keyspace_hits += self.counts_reads
+        if self.counts_reads:
+            uses.counters.keyspace_hits += 1
         if uses.is_touching:
             if key.used_at < uses.period_start:
                 uses.read.append(name)
