@@ -126,7 +126,7 @@ class GroupCommit:
             self._linger_until = None
             return self._wait_until(self._overdue_at)
 
-        # Phase 2: wait for as many writes as the last commit had, and after more for a turn without new writes.
+        # Phase 2: wait for as many writes as the last commit had. If more have come, wait for a turn without any.
         if has_room:
             if self._linger_until is None:
                 self._expected += self._overlapping

@@ -37,7 +37,8 @@ from riverbus.messages import XADD
 # These need a shard's tables, or a channel apart from its stream. A draft has neither.
 _NOT_ON_DRAFTS = (commands.PublishOnce, commands.PublishRun, commands.PublishRuns, commands.ChannelGroupCreate)
 _LOGGED = {kind for kind, facts in FACTS.items() if facts.log is not None and facts.name and names_keys(kind)}
-ON_KEYS = frozenset(_LOGGED - {*_NOT_ON_DRAFTS, commands.Erase} | {commands.RestoreKey})  # that is logged unpacked
+# A `RestoreKey` is unpacked before it is logged.
+ON_KEYS = frozenset(_LOGGED - {*_NOT_ON_DRAFTS, commands.Erase} | {commands.RestoreKey})
 KEY_READS = frozenset(kind for kind in ON_KEYS if FACTS[kind].order is Order.READ)
 MAY_OPEN = ON_KEYS | {*LISTINGS, Eval, Multi}  # a sequence begins with one of these
 

@@ -205,10 +205,8 @@ def encode_string(string: bytes) -> bytes:
 
 
 def sealed(pieces: Iterable[bytes], version: int) -> Task[bytes]:
-    """Returns the payload whose body is these pieces."""
+    """Returns the payload whose body is these pieces. Its costs count as an entry's work, so they must not change."""
     covered = [*pieces, version.to_bytes(_VERSION_BYTES, "little")]
-    if sum(map(len, covered)) <= _CRC_STEP_BYTES:
-        covered = [b"".join(covered)]  # each piece would take a step of its own
     checksum = yield from _checksum(map(memoryview, covered))
     return b"".join([*covered, checksum])
 
