@@ -89,7 +89,7 @@ class Gateway(CoreBase):
         self._access = HomeAccess(categories, random_bytes)
         self._set_shards(1)
         self._reads = HomeReads(self.deadline, lambda: self.registry)
-        self._home = HomeLink(origin, touch)
+        self._home = HomeLink(origin, self._touch)
         self._known_streams = KnownStreams(self._home)
         self.history = RemoteHistory(self, self._home, self._reads, self._known_streams)
         self.registry = registry = GatewayRegistry(self, self._reads, origin, self._home, self._known_streams)
@@ -105,7 +105,7 @@ class Gateway(CoreBase):
         client_list.add_reports(registry)
         self.pusher.add_reports()
         self.routes, self._dirty, self.mark = [], set(), self._mark
-        self._group_commit = GroupCommit(self.timers, touch)
+        self._group_commit = GroupCommit(self.timers, self._touch)
         self._uncounted = Counters()  # the home counts what it relays
         self.on_apps: Callable[[Sequence[App]], None] = self.pusher.configure
         self.has_other_homes = self.is_worker = self.is_started = False

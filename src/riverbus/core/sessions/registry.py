@@ -381,7 +381,7 @@ class Registry(Delivery):
             if has_checks and self._is_held(session, asked, command):
                 break
             reads.append(command)
-            tickets.add_reads(session, reads, len(reads) - 1, len(reads), names)
+            tickets.add_reads(session, reads, len(reads) - 1, len(reads), names)  # `may_start` counts reserved slots
             queue.left -= FACTS[type(asked)].cost_us
         if reads:
             self._batched_reads.start(self, reads, tickets)

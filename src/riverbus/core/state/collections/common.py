@@ -176,8 +176,8 @@ def remove(space: BaseKeyspace, command: commands.HDel | commands.SRem | command
 def length_of(
     space: BaseKeyspace, command: commands.HLen | commands.SCard | commands.ZCard | commands.LLen, now_ms: int
 ) -> Reply:
-    key = space.use(command.key, now_ms)
-    return len(key.items) if type(key) is _KINDS[type(command)] else 0 if key is None else replies.WRONG_TYPE
+    key = for_reading(space, command.key, _KINDS[type(command)], now_ms)
+    return 0 if key is None else key if isinstance(key, ErrorReply) else len(key.items)
 
 
 def contains(space: BaseKeyspace, command: commands.HExists | commands.SIsMember, now_ms: int) -> Reply:
