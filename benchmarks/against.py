@@ -108,9 +108,17 @@ def _nodes_with_own_ports(checkout: Checkout) -> Iterator[Cluster]:
         yield replace(first, others=[node.leader for node in others])
 
 
+def _http_ports(cluster: Cluster) -> list[int]:
+    return [port + cluster.pages - cluster.leader for port in cluster.all]
+
+
 def _post(cluster: Cluster, budget: Budget) -> Figures:
-    ports = [port + cluster.pages - cluster.leader for port in cluster.all]
-    return {"requests/s": pages.posting_rate(cluster, ports, budget)}
+    return {"requests/s": pages.posting_rate(cluster, _http_ports(cluster), budget)}
+
+
+def _post_steadily(cluster: Cluster, budget: Budget) -> Figures:
+    sample = pages.response_times(cluster, _http_ports(cluster), 4 * budget.seconds)  # as long as in `make bench`
+    return {"us, p99": sample["post"] * 1000}
 
 
 def _application(node: Cluster, budget: Budget, load: application_loads.Load) -> Figures:
@@ -173,7 +181,7 @@ LOADS: dict[Start, dict[str, Load]] = {  # by the servers that they need
     },
     partial(riverbus_cluster, shards=8): {"spread-8": _spread},
     partial(riverbus_cluster, shards=64): {"spread-64": _spread},
-    _nodes_with_own_ports: {"post": _post},
+    _nodes_with_own_ports: {"post": _post, "steady-post": _post_steadily},
     # All of these run without a lease.
     zones.three_zones: {f"zones-{name}": partial(_in_zones, case=case) for name, case in zones.CASES.items()},
     partial(riverbus_node, ""): {

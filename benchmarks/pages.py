@@ -117,7 +117,7 @@ def resident_bytes(process: int) -> int:
 
 def _measured_on_three(many: int, channels: int, seconds: float, gone_seconds: int) -> dict[str, float]:
     with riverbus_nodes() as nodes, ExitStack() as stack:
-        result = _posted(nodes, seconds)
+        result = response_times(nodes[0], [node.pages for node in nodes], seconds)
         presence: dict[str, Option] = {"presence": 1, "channels": channels, "channel": "presence-bench"}
         ping: dict[str, Option] = {"ping_ports": [nodes[1].leader]}  # by the idle one: it must not wait for itself
         crowd = stack.enter_context(pages(pages=many, ports=[nodes[0].pages], **presence))
@@ -136,7 +136,7 @@ def _measured_on_three(many: int, channels: int, seconds: float, gone_seconds: i
 
 def _measured_on_two(many: int, channels: int, seconds: float) -> dict[str, float]:
     with centrifugo() as first, centrifugo() as second:
-        result = _posted([second], seconds)
+        result = response_times(second, [second.pages], seconds)
         with pages(protocol=first.protocol, pages=many, channels=channels, ports=[first.pages]) as crowd:
             crowd.do("open")
             with result.period():
@@ -144,10 +144,10 @@ def _measured_on_two(many: int, channels: int, seconds: float) -> dict[str, floa
     return result
 
 
-def _posted(nodes: list[Cluster], seconds: float) -> Sample:
+def response_times(node: Cluster, ports: list[int], seconds: float) -> Sample:
     """Measures the response time of requests at a fixed rate, without subscribers. applications.py has the top rate."""
     sample = Sample()
-    with backends_of(nodes[0], [node.pages for node in nodes]) as backends:
+    with backends_of(node, ports) as backends:
         backends.do("publish", 0, 0, seconds / 3)
         with sample.period():
             sample["post"] = _times(backends.do("publish", 0, RATE, seconds), "ack_us").p99
