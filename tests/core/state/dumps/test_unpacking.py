@@ -251,3 +251,9 @@ def test_any_entries_come_back(entries):
     shard.do(c.Transaction((), tuple(adds)))
     assert shard.do(unpacked(shard.ask(c.DumpKey(b"s")))) == "OK"
     assert shard.machine.range(b"k", ID_MIN, ID_MAX) == shard.machine.range(b"s", ID_MIN, ID_MAX)
+
+
+def test_the_cost_of_sealing_a_payload_is_part_of_the_format():
+    """It counts as the work of a logged DUMP, so replicas of different releases must agree on it."""
+    pieces = [b"a", bytes(1000), b"", bytes(300 * 1024)]
+    assert list(sealed(pieces, 9)) == [1, 4, 1025, 177, 1]
