@@ -17,6 +17,8 @@ HEADLINES = (  # the scenarios that the README shows
     "A server freezes",
     "The leader or Redis primary freezes",
 )
+CONTROL = "Clients lose their network for 2 s"  # the scenario in which no server fails
+_OVERLOADED = "{} was overloaded even while no server failed, so its counts cannot be compared with the others."
 _SECTION = """\
 Each column is one run of the busy site's load with one failure. The [method](failures.md) defines the counts."""
 _COUNTS = {
@@ -39,14 +41,25 @@ _COUNTS = {
 
 
 def headline_table(rows: Sequence[Row]) -> list[str]:
-    """Returns a table with a line for each of the README's scenarios, and a column for each system."""
-    systems = _grouped(rows, "system")
+    """Returns a table with a line for each of the README's scenarios, and a column for each comparable system."""
+    systems = [system for system in _grouped(rows, "system") if system not in _overloaded(rows)]
     lines = []
     for scenario, runs in _grouped(rows, "scenario").items():
         if scenario in HEADLINES:
             outcomes = {run.details["system"]: _outcome(run) for run in runs}
             lines.append([scenario, *(outcomes.get(system, "not measured") for system in systems)])
     return table(["Failure", *systems], lines, "---")
+
+
+def overload_notes(rows: Sequence[Row]) -> list[str]:
+    """Returns a paragraph for each system that could not sustain the load."""
+    return [line for system in _overloaded(rows) for line in (_OVERLOADED.format(system), "")]
+
+
+def _overloaded(rows: Sequence[Row]) -> list[str]:
+    """Returns the systems that turned visitors away although all of their servers were running."""
+    runs = _grouped(rows, "scenario").get(CONTROL, [])
+    return [str(run.details["system"]) for run in runs if _count(run, "failed_views")]
 
 
 def section(rows: Sequence[Row]) -> list[str]:

@@ -78,9 +78,13 @@ for each sample."""
 
 def readme_tables(results: Results) -> str:
     """Returns the generated part of the README's section on performance."""
-    failures = [row for row in results.rows if row.benchmark in failure_report.BENCHMARKS]
+    failures = _failures(results)
     survival = [_SURVIVAL, "", *failure_report.headline_table(failures), ""] if failures else []
-    return _page([*survival, _COSTS, "", *cost_table(results.rows)])
+    return _page([*survival, *failure_report.overload_notes(failures), _COSTS, "", *cost_table(results.rows)])
+
+
+def _failures(results: Results) -> list[Row]:
+    return [row for row in results.rows if row.benchmark in failure_report.BENCHMARKS]
 
 
 def results_page(results: Results) -> str:
@@ -91,7 +95,8 @@ def results_page(results: Results) -> str:
         section = [row for row in rows if row.benchmark == name]
         body = OWN_SECTIONS.get(name, _tables)(section) if section else ["This run has no results for this benchmark."]
         origin = [_MACHINE.format_map(results.separate[name]), ""] if name in results.separate else []
-        lines += ["", f"## {title}", "", *origin, *body]
+        notes = failure_report.overload_notes(_failures(results)) if name in failure_report.BENCHMARKS else []
+        lines += ["", f"## {title}", "", *origin, *notes, *body]
     return _page([*lines, *_details([row for row in rows if row.benchmark not in OWN_SECTIONS])])
 
 

@@ -321,6 +321,20 @@ def test_the_summary_shows_each_systems_loss_and_pause(monkeypatch):
     ]
 
 
+def test_a_system_that_is_overloaded_without_a_failure_is_named_instead_of_compared(monkeypatch):
+    monkeypatch.setattr(failure_report, "HEADLINES", ("Kill",))
+    control = failures.SCENARIOS["network"].title
+    runs = [
+        run_of("Kill", "A", owed=9, failed_views=5, pause_s=1),
+        run_of("Kill", "B", owed=9, failed_views=5, pause_s=30),
+        run_of(control, "A", owed=9, failed_views=0, pause_s=2),
+        run_of(control, "B", owed=9, failed_views=5, pause_s=30),
+    ]
+    assert failure_report.headline_table(runs) == ["| Failure | A |", "| --- | --- |", "| Kill | none, 1 s |"]
+    note, _ = failure_report.overload_notes(runs)
+    assert note.startswith("B was overloaded")
+
+
 def test_the_summary_has_a_crash_and_a_silent_failure_that_are_measured():
     runs = [row for row in Results.load().rows if row.details.get("scenario") in failure_report.HEADLINES]
     assert {run.details["scenario"] for run in runs} == set(failure_report.HEADLINES)
