@@ -39,6 +39,12 @@ _SOCKUDO_RECOVERY = (
     "ADAPTER_FAST_PRESENCE_TRANSITIONS=false",
     "ADAPTER_ENABLE_SOCKET_COUNTING=true",
 )
+# For silent failures: a server waits for Redis and for other servers only as long as the Sentinels wait.
+_SOCKUDO_ALERT_ADAPTER = dict.fromkeys(("requests_timeout", "pubsub_ping_interval_ms"), SENTINEL_DOWN_AFTER_MS)
+_SOCKUDO_ALERT_VARIABLES = (
+    f"QUEUE_REDIS_RESPONSE_TIMEOUT_MS={SENTINEL_DOWN_AFTER_MS}",
+    "CLUSTER_HEALTH_NODE_TIMEOUT=3000",  # three heartbeats, which is the minimum
+)
 _CENTRIFUGO_RECOVERY = {"history_size": 1000, "history_ttl": "300s", "force_recovery": True}
 _CENTRIFUGO_CLIENTS = {
     "token": {"hmac_secret_key": SECRET},
@@ -93,24 +99,26 @@ def riverbus(hook_port: int) -> Iterator[Deployment]:
 
 
 @contextmanager
-def sockudo(hook_port: int, *variables: str) -> Iterator[Deployment]:
+def sockudo(hook_port: int, *variables: str, detects_silence: bool = False) -> Iterator[Deployment]:
     """Without further variables, a server can replay only the events that were published through it."""
     with _redis_with_sentinels() as (primary, sentinel_ports):
         redis = {"name": _PRIMARY, "sentinels": [{"host": "127.0.0.1", "port": port} for port in sentinel_ports]}
-        with (
-            sockudo_cluster(hook_port, [*_SOCKUDO_RECOVERY, *variables], {"database": {"redis": redis}}) as servers,
-            ExitStack() as stack,
-        ):
+        settings: dict[str, object] = {"database": {"redis": redis}}
+        if detects_silence:
+            settings["adapter"] = {"redis": _SOCKUDO_ALERT_ADAPTER}
+            variables += _SOCKUDO_ALERT_VARIABLES
+        with sockudo_cluster(hook_port, [*_SOCKUDO_RECOVERY, *variables], settings) as servers, ExitStack() as stack:
             yield Deployment(servers, primary, SOCKUDO_READY_PATH, stack)
 
 
 @contextmanager
-def sockudo_with_history(hook_port: int) -> Iterator[Deployment]:
+def sockudo_with_history(hook_port: int, detects_silence: bool = False) -> Iterator[Deployment]:
     """Sockudo cannot keep its history in Redis, so this adds a PostgreSQL server, which no scenario disturbs."""
     with database_server("postgresql", is_durable=True) as database:
         connection = {"HOST": "127.0.0.1", "PORT": database.port, "USERNAME": "admin", "DATABASE": "postgres"}
         variables = [f"DATABASE_POSTGRES_{name}={value}" for name, value in connection.items()]
-        with sockudo(hook_port, "HISTORY_ENABLED=true", "HISTORY_BACKEND=postgres", *variables) as deployment:
+        variables += "HISTORY_ENABLED=true", "HISTORY_BACKEND=postgres"
+        with sockudo(hook_port, *variables, detects_silence=detects_silence) as deployment:
             yield deployment
 
 

@@ -37,10 +37,14 @@ SCENARIOS = {
     "dropped-server": _unreachable("A server's packets are dropped", follower),
     "dropped-orderer": _unreachable("The leader's or Redis primary's packets are dropped", orderer),
 }
+_PEERS = {
+    "centrifugo": failure_servers.centrifugo_with_recovery,
+    "sockudo": failure_servers.sockudo,
+    "sockudo-postgres": failure_servers.sockudo_with_history,
+}
 SYSTEMS = failures.SYSTEMS | {
-    "centrifugo": replace(
-        failures.SYSTEMS["centrifugo"], start=partial(failure_servers.centrifugo_with_recovery, detects_silence=True)
-    ),
+    name: replace(failures.SYSTEMS[name], start=partial(start, detects_silence=True))
+    for name, start in _PEERS.items()
 }
 SUITE = Suite("silent_failures", SYSTEMS, SCENARIOS, quick_scenario="frozen-orderer")
 measure = SUITE.measure
