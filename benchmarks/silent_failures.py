@@ -43,8 +43,7 @@ _PEERS = {
     "sockudo-postgres": failure_servers.sockudo_with_history,
 }
 SYSTEMS = failures.SYSTEMS | {
-    name: replace(failures.SYSTEMS[name], start=partial(start, detects_silence=True))
-    for name, start in _PEERS.items()
+    name: replace(failures.SYSTEMS[name], start=partial(start, detects_silence=True)) for name, start in _PEERS.items()
 }
 SUITE = Suite("silent_failures", SYSTEMS, SCENARIOS, quick_scenario="frozen-orderer")
 measure = SUITE.measure
