@@ -96,7 +96,7 @@ def clients_go_with_the_home() -> Iterator[None]:
 
     def closing(gateway: Gateway) -> None:
         for session in list(gateway.registry.by_id.values()) if gateway.home else ():
-            session.disconnect(None)
+            session.abort()
         on_link_down(gateway)
 
     with patch.object(Gateway, "on_link_down", closing):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
+
 import msgspec
 import pytest
 
@@ -13,6 +15,7 @@ from riverbus.core.sessions.access_lease import EXPIRED_AFTER_S, LEASE_S
 from riverbus.messages.revocations import EVERYTHING
 from riverbus.sim.node import SimNode
 from riverbus.sim.world import Options, World
+from tests.core.long_work import long_entry
 from tests.core.pusher.browser import Browser
 from tests.core.pusher.test_grants import APP, OWN
 from tests.sim.test_tokens import NO_DISK, QUIET
@@ -70,6 +73,33 @@ def test_a_ban_waits_until_a_silent_node_has_lost_its_lease(fault, is_far_the_le
     if fault == "freeze":
         far.resume()
     clock.run_for(1.0)
+    assert (cluster.page.take(), cluster.page.output.is_closed) == ([], True)
+
+
+@pytest.mark.parametrize("is_far_the_leader", [False, True])
+def test_long_work_on_all_nodes_disconnects_nobody(is_far_the_leader) -> None:
+    cluster = Cluster(is_far_the_leader)
+    far, clock = cluster.far, cluster.world.clock
+    with ExitStack() as work:
+        for node in cluster.world.nodes:
+            work.enter_context(long_entry(node.input()))
+        clock.run_for(10 * LEASE_S)
+        assert not far.input().registry.access_lease.is_held
+        cluster.publish_past_the_log(far)
+        clock.run_for(1.0)
+        assert cluster.page.take() == []
+        assert not any(node.engine.is_unfit() for node in cluster.world.nodes)
+    clock.run_for(2.0)
+    assert (cluster.page.take(), cluster.page.output.is_closed) == ([("said", "secret")], False)
+
+
+def test_a_busy_node_delivers_nothing_that_follows_a_ban_which_it_could_not_confirm() -> None:
+    cluster = Cluster(is_far_the_leader=False)
+    with long_entry(cluster.far.input()):
+        assert cluster.ban() is None
+        cluster.publish_past_the_log(cluster.far)
+        cluster.world.clock.run_for(1.0)
+    cluster.world.clock.run_for(2.0)
     assert (cluster.page.take(), cluster.page.output.is_closed) == ([], True)
 
 

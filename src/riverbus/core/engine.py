@@ -256,6 +256,8 @@ class Engine(CoreBase):
         self.registry.journal.time = now
         if has_gap:
             self.clocks.on_gap()
+        if now >= self.registry.access_lease.check_at:
+            self.registry.access_lease.check()
 
     def on_tick(self) -> None:
         """Does the periodic work of all components. Call it every TICK_S, but only once after a stall."""

@@ -164,6 +164,12 @@ class Cause(Enum):
         "this node reaches no majority of its cluster, or cannot keep up with it",
         "This node cannot reach a quorum or a leader, or has fallen behind. Run `riverbus doctor` to see why.",
     )
+    ACCESS_UNCONFIRMED = (
+        0,
+        4301,
+        "this node cannot confirm this client's access until it has caught up with the log; retry is safe",
+        "A long transaction may be delaying the node. If the error persists, run `riverbus doctor`.",
+    )
     NODE_STOPS = 0, 4200, "this node stops", _RECONNECTS
     NODE_NOT_READY = 503, 0, "not ready", _DOCTOR
     NODE_BUSY = (

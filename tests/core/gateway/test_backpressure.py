@@ -62,7 +62,7 @@ def test_large_commands_wait_in_order_at_the_gateway_and_small_ones_pass(home, l
     clients = at_once(linked, [b"RPUSH", b"l", VALUE, *[b""] * (count - 1)])
     small = at_once(linked, "LLEN l", 1)
     assert linked.up.backlog_bytes() < limits.GATEWAY_FORWARDED_BYTES + 2 * len(VALUE)
-    clients.pop(20).session.disconnect(None)
+    clients.pop(20).session.abort()
     linked.up.is_stalled = False
     assert replies(linked, clients) == list(range(count, 40 * count, count))
     assert small[0].read()[0] <= 3 * count

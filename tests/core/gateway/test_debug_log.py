@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from riverbus import limits
 from riverbus.core.delivery.reports import as_given
+from riverbus.core.model.counters import CLIENT_KILLED
 from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.observe.explain.joining import Answers, timeline_of
 from riverbus.core.pusher import debug_log, search
@@ -99,7 +100,7 @@ def test_the_life_of_a_connection_is_recorded_once_by_its_process(server, where)
     server.advance(0.2)
     page.subscribe("news")
     server.advance(0.1)
-    page.session.disconnect(None)
+    page.session.disconnect(CLIENT_KILLED)
     records = watcher.poll()
     assert {each.process for each in records} == {where}
     members = [(it.what, it.member, it.channel, it.details["user_info"]) for it in records if it.kind == "member"]

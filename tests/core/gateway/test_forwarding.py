@@ -106,7 +106,7 @@ def test_a_durable_name_gets_again_what_its_gateway_had_not_written_at_the_end(h
     linked.down.is_stalled = False
     while linked.down.frames:  # in the turn in which the connection ends
         linked.gateway.on_frame(linked.down.frames.popleft())
-    client.session.on_closed() if how == "lost" else client.session.disconnect(None)
+    client.session.on_closed() if how == "lost" else client.session.abort()
     home.advance(1.0)
     assert client.messages() == [b"1"]
     assert home.connect().do("CLIENT SETNAME durable:x", "SUBSCRIBE a")[2:] == [[b"message", b"a", b"2"]]

@@ -43,9 +43,9 @@ class Get:
 
     has_left = False
 
-    def __init__(self, core, after=FIRST, live="", key=b"s"):
+    def __init__(self, core, after=FIRST, live="", key=b"s", app=APP):
         self.got, self.output, self.page = [], FakeOutput(), None
-        read = StreamRead(APP, key, after)
+        read = StreamRead(app, key, after)
         core.streams.follow(read, self, live == "sse") if live else core.streams.read(read, self)
 
     def is_waiting(self):

@@ -86,7 +86,7 @@ def test_a_proxy_starts_nothing_for_a_client_that_its_gateway_has_closed(home, l
     if end == "lost link":
         linked.cut()
     else:
-        client.session.disconnect(None)
+        client.session.abort()
     home.advance(2)
     assert client.is_cut
     assert witness.do("GET k") is None

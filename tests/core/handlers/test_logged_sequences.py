@@ -192,7 +192,7 @@ def test_what_was_popped_for_a_client_that_has_left_is_put_back(node, client, is
     write = under_way(client, "INCR k; BLPOP q 0; PING; BLPOP q 0")
     write.client = SimpleNamespace(id=0, is_closed=False, rights_changed_at=-1.0)  # as if it were sent already
     if is_closed:
-        client.session.disconnect(None)
+        client.session.abort()
     else:
         node.registry.hung_up.on_half_closed(client.session)
     node.settle()

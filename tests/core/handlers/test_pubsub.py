@@ -107,7 +107,7 @@ def test_publishes_of_a_killed_connection_are_dropped_before_they_are_proposed(n
     client = node.connect()
     client.send(publish(b"c", b"1"))
     [write] = node.queues[node.shard_of(b"c")]
-    client.session.disconnect(None)
+    client.session.abort()
     node.settle()
     assert [type(result) for result in write.results] == [NotAccepted]
     assert node.machine(b"c").length(b"c") == 0

@@ -144,7 +144,7 @@ def test_a_connection_that_is_gone_is_not_answered(node: Early, client: FakeClie
     first, second = node.early
     first.hold([0])
     node.end_turn()
-    client.session.disconnect(None)
+    client.session.abort()
     second.hold([0])
     node.settle()
     assert node.registry.counters.early_answers == 1

@@ -68,7 +68,7 @@ def test_one_that_is_killed_meanwhile_is_forgotten(node: FakeNode, client: FakeC
         hung_up = node.registry.hung_up
         (hung_up.on_lost if is_lost else hung_up.on_half_closed)(client.session)
         node.end_turn()
-        client.session.disconnect(None)
+        client.session.abort()
         node.settle()
         assert not hung_up.sessions
 

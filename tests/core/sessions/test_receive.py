@@ -54,7 +54,7 @@ def test_a_closed_connection_loses_only_its_own_writes(node, whole):
     node.finish_upgrade()
     gone, staying = node.connect(), node.connect()
     receive(node, (gone, "SET a gone"), (staying, "APPEND a stays"))
-    gone.session.disconnect(None)
+    gone.session.abort()
     node.settle()
     assert staying.read() == [5]
     assert ask(staying, "GET a") == b"stays"

@@ -10,6 +10,10 @@ subscriber's output queue. What happens next depends on how far behind the clien
 3. If the messages are not in the history, a client that has asked for gap notifications receives one. Any other client
    is disconnected (`cut_off`), because its library would show nothing else.
 
+While the process cannot confirm a client's access (core/sessions/access_lease.py), the client's output is *withheld*.
+The subscriber then behaves as if its socket were full, and its replies wait too. If the connection ends in this state,
+the withheld output is discarded.
+
 The base class is `Connection` from the Rust extension, which holds the output and tracks the commands in flight
 (_native_types/connections.pyi). `Session` (core/sessions/session.py) is a subscriber that can also send commands.
 """
@@ -121,6 +125,7 @@ class Subscriber(Connection):
         "_has_close_deadline",
         "_has_task",
         "_party",
+        "_withheld_replies",
         "address",
         "backend",
         "catch_up",
@@ -129,6 +134,8 @@ class Subscriber(Connection):
         "has_waiting_input",
         "is_cut_off",
         "is_resumable",
+        "is_socket_full",
+        "is_withheld",
         "name",
         "registry",
         "subscribed",
@@ -156,6 +163,8 @@ class Subscriber(Connection):
         self.unread_bytes = 0  # bytes of replies written since the socket became full
         self.has_waiting_input = False  # the socket's owner holds input that was read ahead or outlived the socket
         self._party: Party | None = None
+        self.is_socket_full = self.is_withheld = False  # `is_blocked` is true if either is
+        self._withheld_replies: list[bytes] | None = None  # taken from the queue, but not written
 
     # --- called by the socket's owner ---------------------------------------------------------------------------------
 
@@ -174,10 +183,19 @@ class Subscriber(Connection):
                 return b""
             if self.is_closing and self.has_leftover and not self._has_close_deadline:
                 self._has_close_deadline = True  # the client may never read its backlog
-                self.backend.schedule(self.backend.time() + limits.CLOSE_LINGER_S, partial(self.disconnect, None))
+                give_up = partial(self.disconnect, REPLIES_UNREAD)
+                self.backend.schedule(self.backend.time() + limits.CLOSE_LINGER_S, give_up)
         if self.wants_room:
             self.on_taken()
+        if self.is_withheld and data:
+            self._withheld_replies = self._withheld_replies or []
+            self._withheld_replies.append(data)
+            return b""
         return data
+
+    def take_last(self) -> bytes:
+        """Removes and returns the output for the last write before the connection is closed."""
+        return b"" if self.is_withheld else self.take()
 
     @property
     def close_after_flush(self) -> bool:
@@ -186,17 +204,39 @@ class Subscriber(Connection):
 
     def on_blocked(self) -> None:
         """Keeps further messages in the backlog, because the socket's buffer has exceeded its high-water mark."""
-        self.is_blocked = True
+        self.is_blocked = self.is_socket_full = True
 
     def on_writable(self) -> None:
         """Resumes delivery, because the socket's buffer has fallen below its low-water mark.
 
         The caller must ensure that `Registry.end_turn` runs afterwards.
         """
-        self.is_blocked = False
-        self.unread_bytes = 0
-        self.mark_dirty()
-        self.want_turn()
+        self.is_socket_full = False
+        if not self.is_withheld:
+            self.is_blocked = False
+            self.unread_bytes = 0
+            self.mark_dirty()
+            self.want_turn()
+
+    def withhold_output(self) -> None:
+        """Writes nothing to the client until `release_output`, not even the output that is already queued."""
+        self.is_blocked = self.is_withheld = True
+
+    def release_output(self) -> None:
+        """Writes the withheld output and resumes delivery, unless the client is about to be disconnected."""
+        if not self.is_withheld or self.is_cut_off or self.is_closed:
+            return
+        self.is_withheld = False
+        if self._withheld_replies is not None:
+            data, self._withheld_replies = b"".join(self._withheld_replies), None
+            self.counters.bytes_written += len(data)
+            self.output.write(data)
+        if not self.is_socket_full:
+            self.on_writable()
+
+    @property
+    def has_withheld_output(self) -> bool:
+        return self.is_withheld and (self._withheld_replies is not None or self.reply_bytes > 0 or self.has_output)
 
     def on_closed(self) -> None:
         """Ends the subscriber after its connection has closed: drops the output and stops all deliveries.
@@ -210,6 +250,7 @@ class Subscriber(Connection):
         if self.registry.journal.is_on:
             self._note_end()
         self.drop_output()
+        self._withheld_replies = None
         self.on_end()
         if self.catch_up is not None:
             self.catch_up.clear()
@@ -295,11 +336,15 @@ class Subscriber(Connection):
             self.durable.release()
         self.catch_up = self.durable = None
 
-    def disconnect(self, reason: str | None) -> None:
-        """Disconnects the client immediately. `reason` names a counter, or is None if requested, as by CLIENT KILL."""
+    def disconnect(self, reason: str) -> None:
+        """Disconnects the client immediately, and counts the drop reason (core/model/counters.py)."""
         if not self.is_closed:
-            if reason is not None:
-                self.count_drop(reason)
+            self.count_drop(reason)
+            self.abort()
+
+    def abort(self) -> None:
+        """Ends the connection without counting a reason, because the client has left or its proxy has counted one."""
+        if not self.is_closed:
             self.on_closed()
             self.output.abort()
 
@@ -335,7 +380,7 @@ class Subscriber(Connection):
 
     def close_without_backlog(self) -> None:
         """Closes the connection after one last write, and discards the messages that do not fit into that write."""
-        data = self.take() + self.farewell()
+        data = self.take_last() + self.farewell()
         self.on_closed()
         if data:
             self.output.write(data)
@@ -357,9 +402,10 @@ class Subscriber(Connection):
         return None
 
     def count_drop(self, reason: str) -> None:
-        """Records that the client is being disconnected for this reason."""
-        self.counters.drop(reason, self.label)
-        self.party.why = reason
+        """Records that the client is being disconnected for this reason. Only a connection's first reason counts."""
+        if not self.party.why:
+            self.counters.drop(reason, self.label)
+            self.party.why = reason
 
     # --- the end of a turn --------------------------------------------------------------------------------------------
 
@@ -469,7 +515,8 @@ class Subscriber(Connection):
     @property
     def held_bytes(self) -> int:
         """The approximate memory that the node holds for this client, excluding subscriptions and the backlog."""
-        return self.reply_bytes + self.output.held_bytes()
+        withheld_bytes = 0 if self._withheld_replies is None else sum(map(len, self._withheld_replies))
+        return self.reply_bytes + withheld_bytes + self.output.held_bytes()
 
     @property
     def is_writing(self) -> bool:

@@ -61,6 +61,11 @@ class BlockedRead(ABC):
     is_blocked = True  # a client waits for the answer
     is_asking = False  # it has a write under way, which will see the change
 
+    @property
+    def is_withheld(self) -> bool:
+        """True if its client's access is unconfirmed (subscriber.py), so that it must take nothing from others."""
+        return False
+
     @abstractmethod
     def wake(self, shared: dict[Hashable, Reply] | None) -> None:
         """Retries the blocked read after a key has changed: answers its client and leaves the queue, or waits on.
@@ -154,7 +159,7 @@ class BlockedReads:
                 self.on_run(key, 0 if name in _HARMLESS else _EVERYONE)
 
     def wake_all(self) -> None:
-        """Wakes all waiters after the state was replaced: whatever they wait for may have come with it."""
+        """Wakes all waiters, because they may have missed a change, for example one that came with a snapshot."""
         for key in self._keys_of(self.waiting.waiters()):
             self.on_run(key, _EVERYONE)
 
@@ -176,6 +181,8 @@ class BlockedReads:
                 if not read.queue_position or read.is_asking:
                     continue
                 if (group := read.group) is not None:
+                    if read.is_withheld:
+                        continue
                     left[group] = (left[group] if group in left else read.supply(key, count)) - 1
                     if left[group] < 0:
                         continue

@@ -20,10 +20,10 @@ from riverbus import limits
 from riverbus._native import BadMessage
 from riverbus.commands import Answered, Command
 from riverbus.core.access.rules import bytes_of, text_of
-from riverbus.core.model.counters import CLIENTS_MEMORY
+from riverbus.core.model.counters import CLIENTS_MEMORY, USER_REVOKED
 from riverbus.core.ports.interfaces import ReplyEncoder
 from riverbus.core.sessions.registry import Registry
-from riverbus.core.sessions.session import Session
+from riverbus.core.sessions.session import DELETED, Session
 from riverbus.messages import ErrorReply
 from riverbus.messages.feed import (
     Ask,
@@ -95,6 +95,11 @@ class ProxySession(Session):
         data = super().take_output()
         self.counters.bytes_written -= len(data)  # its gateway counts them
         return data
+
+    def count_drop(self, reason: str) -> None:
+        """Counts the reason, unless it is the deletion of the user, which the gateway's session also counts."""
+        if reason != USER_REVOKED or self.user_created != DELETED:
+            super().count_drop(reason)
 
     @property
     def remote(self) -> Proxy:
@@ -175,10 +180,10 @@ class Proxy:
         session = self.session
         if session.is_closed:
             return
-        is_blocked = self._receipt.is_blocked or self._unsent_bytes > limits.OUTBOX_HIGH_BYTES
-        if is_blocked and not session.is_blocked:
+        is_full = self._receipt.is_blocked or self._unsent_bytes > limits.OUTBOX_HIGH_BYTES
+        if is_full and not session.is_socket_full:
             session.on_blocked()
-        elif session.is_blocked and not is_blocked:
+        elif session.is_socket_full and not is_full:
             session.on_writable()
         if self._unsent_bytes >= limits.CLIENT_MEMORY_SMALL_BYTES:
             session.registry.client_memory.weigh(session)
@@ -227,7 +232,7 @@ class Proxy:
 
 def _has_settled(session: Session) -> bool:
     """True if the session stays open, and has answered all of its commands."""
-    if session.is_closed or session.is_closing:
+    if session.is_closed or session.is_closing or session.has_withheld_output:
         return False
     has_unsent = session.reply_bytes > 0 if session.has_leftover else session.has_output  # a backlog may never end
     return session.pipeline.is_idle and session.is_settled and not session.writes_in_flight and not has_unsent
@@ -354,7 +359,7 @@ class Proxies:
         """
         for proxy in list(self.by_client.values()):
             if not proxy.is_gone and not proxy.session.is_closed:
-                proxy.session.close_when_answered()
+                proxy.session.close_when_answered(None)  # the gateway counts the reason
             self._release(proxy)
         while self._liveness_checks:
             self.on_liveness_answer()

@@ -27,6 +27,7 @@ from riverbus.core.delivery.subscriber import Delivery
 from riverbus.core.gateway.home import NO_HOME, HomeLink
 from riverbus.core.loop.cold_reads import ColdReads, DiskStuck
 from riverbus.core.loop.steps import Task
+from riverbus.core.model.counters import HOME_LOST
 from riverbus.core.model.presence import UNFETCHED, MemberChange, Present
 from riverbus.core.ports.interfaces import Clock
 from riverbus.core.pusher.service import PusherService
@@ -354,7 +355,7 @@ class KnownStreams:
                 answers.append(found)
                 session.want_turn()
 
-            self._home.request(FindStreams(0, channels), list[bool], done, lambda _: session.disconnect(None))
+            self._home.request(FindStreams(0, channels), list[bool], done, lambda _: session.disconnect(HOME_LOST))
             while not answers:
                 yield 1
 

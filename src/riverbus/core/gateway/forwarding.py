@@ -212,10 +212,10 @@ class Forwarding:
         if (forwarder := self.by_client.get(closed.client)) is not None:
             forwarder.on_output(b"", is_last=True)
             forwarder.end_batch()
-            if closed.is_aborted:
-                forwarder.session.disconnect(None)
+            if closed.is_aborted:  # in either case, the upstream node has counted the reason
+                forwarder.session.abort()
             else:
-                forwarder.session.close_when_answered()
+                forwarder.session.close_when_answered(None)
 
     def on_attached(self) -> None:
         self.is_held = False
@@ -229,8 +229,7 @@ class Forwarding:
         self.window.clear()
         for forwarder in forwarders.values():
             if forwarder.needs_home:
-                forwarder.session.count_drop(HOME_LOST)
-                forwarder.session.close_when_answered()
+                forwarder.session.close_when_answered(HOME_LOST)
             elif forwarder.is_busy:
                 forwarder.session.repeat(forwarder.repeatable)
                 forwarder.session.mark_dirty()  # one that is closing has waited for its proxy

@@ -50,7 +50,7 @@ from riverbus.core.gateway.placement import (
     next_batch,
     runs_at_gateway,
 )
-from riverbus.core.model.counters import CLIENTS_MEMORY
+from riverbus.core.model.counters import CLIENTS_MEMORY, HOME_LOST
 from riverbus.core.sessions.client_memory import command_bytes
 from riverbus.core.sessions.message_barrier import is_plain_subscriber
 from riverbus.core.sessions.session import Session, client_line
@@ -287,7 +287,7 @@ class GatewaySession(Session):
         if moves_subscriptions and self.catch_up is not None and self.catch_up.has_work:
             return False
         if not self.forwarding.has_room_for(self):
-            self._fail(_TOO_MANY_PROXIES)
+            self._fail(CLIENTS_MEMORY, _TOO_MANY_PROXIES)
             return False
         if not self.forwarding.may_send(self, self.backend.time()):
             return False
@@ -329,10 +329,11 @@ class GatewaySession(Session):
     def on_homeless(self) -> None:
         """Refuses the next command and ends the connection, because no home was found in time."""
         if self._backlog and not self.is_closed:
-            self._fail(ErrorReply(str(NotAccepted(NO_HOME))))
+            self._fail(HOME_LOST, ErrorReply(str(NotAccepted(NO_HOME))))
 
-    def _fail(self, error: ErrorReply) -> None:
+    def _fail(self, reason: str, error: ErrorReply) -> None:
         """Refuses the next command and ends the connection, because later commands may depend on that one."""
+        self.count_drop(reason)
         self._take(len(self._backlog))
         Session.handle(self, [Malformed(error)])
 
@@ -406,10 +407,10 @@ class GatewaySession(Session):
     def close_after_flush(self) -> bool:
         return super().close_after_flush and not self._is_proxy_busy
 
-    def close_when_answered(self) -> None:
+    def close_when_answered(self, reason: str | None) -> None:
         self._take(len(self._backlog))
         if not self.is_closed:
-            super().close_when_answered()
+            super().close_when_answered(reason)
 
     def on_end(self) -> None:
         if not self._is_hung_up:  # the gateway has dropped the client, which may send the same commands again

@@ -44,6 +44,10 @@ class BlockingCommand(Batched, BlockedRead):
     is_asking = False
     timeout_of: ClassVar[Callable[..., int | None]] = attrgetter("block_ms")
 
+    @property
+    def is_withheld(self) -> bool:
+        return self.session.is_withheld
+
     @classmethod
     def of(cls, session: Session, command: Command) -> Self:
         """Creates the waiter for a command that its handler starts, outside a batch.

@@ -30,6 +30,7 @@ from riverbus.core.delivery.awaiting import awaiting
 from riverbus.core.delivery.reports import Given, as_given, ask_gateways, from_given
 from riverbus.core.handlers.reads import by_inquiring
 from riverbus.core.loop.steps import Steps, Task
+from riverbus.core.model.counters import CLIENT_KILLED
 from riverbus.core.model.membership import name_of
 from riverbus.core.model.refusals import NO_SUCH_CLIENT, UNBLOCKED
 from riverbus.core.ports.interfaces import NodeAddress
@@ -283,7 +284,7 @@ def _kill_everywhere(session: Session, killing: _Killing, own: Task[_Killed]) ->
 
     count = sum(each.count for each in answers.values())
     if not session.is_closed and _is_meant(session, killing):
-        session.close_when_answered()
+        session.close_when_answered(CLIENT_KILLED)
         count += 1
     if command.local_address is not None:
         unreached = _unreached_at(registry, command.local_address, gathered)
@@ -363,7 +364,7 @@ def _kill(meant: list[Session]) -> Task[int]:
     count = 0
     for each in meant:
         if not each.is_closed:
-            each.disconnect(None)
+            each.disconnect(CLIENT_KILLED)
             count += 1
             yield _CLIENT_US
     return count

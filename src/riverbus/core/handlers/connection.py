@@ -10,6 +10,7 @@ from riverbus.core.handlers.users import log_in
 from riverbus.core.local.state import next_time_us
 from riverbus.core.loop.steps import NOTHING
 from riverbus.core.model import refusals
+from riverbus.core.model.counters import PROTOCOL_ERROR
 from riverbus.core.model.eviction import NO_TOUCH
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session, client_line
@@ -30,7 +31,7 @@ def described(_: Session, command: commands.Described) -> Reply:
 
 
 def malformed(session: Session, command: commands.Malformed) -> Reply:
-    session.close_when_answered()
+    session.close_when_answered(PROTOCOL_ERROR)
     return command.reply
 
 
@@ -84,7 +85,7 @@ def select(session: Session, command: commands.Select) -> Reply:
 def quit_(session: Session, _: commands.Quit) -> Reply:
     if session.durable is not None:  # a message that comes now would reach the client with the reply, and again later
         session.unsubscribe_all()
-    session.close_when_answered()
+    session.close_when_answered(None)
     return OK
 
 

@@ -35,8 +35,12 @@ REPLIES_UNREAD = "replies_unread"  # a client didn't read its replies: disconnec
 CLIENTS_MEMORY = "clients_memory"  # clients held too much of the node's memory, and this one the most: disconnected
 COMMANDS_ABANDONED = "commands_abandoned"  # a client had gone, and its last commands made no progress: dropped
 USER_REVOKED = "user_revoked"  # its user was deleted, or lost the right to what it is subscribed to: disconnected
+ACCESS_UNCONFIRMED = "access_unconfirmed"  # the process could not renew its access lease: disconnected
 MONITOR_SLOW = "monitor_slow"  # a MONITOR's socket was full: disconnected
 HOME_LOST = "home_lost"  # a gateway's client had state or a command at a home that was lost: disconnected
+CLIENT_KILLED = "client_killed"  # an operator asked for it, with CLIENT KILL or the console: disconnected
+PROTOCOL_ERROR = "protocol_error"  # a client's input could not be parsed: disconnected
+NODE_STOPPING = "node_stopping"  # the process drains or stops: disconnected, to try elsewhere
 API_UNSIGNED = "api_unsigned"  # a request of a backend without a valid signature, secret or token: refused
 API_CROWDED = "api_crowded"  # a backend's connection, the oldest of those that are too many: closed
 EVENTS_UNREAD = "events_unread"  # a subscriber may have missed keyspace events, which are in no log: disconnected
@@ -56,6 +60,10 @@ WEB_FULL = "pages_full"  # its app or this node has too many web clients: discon
 WEB_TOO_FAST = "pages_fast"  # too many web clients of one address came in a second: disconnected, to try elsewhere
 WEB_OVERLOADED = "web_overloaded"  # a busy process had no time for a new web client: disconnected, to try again
 WEB_OVERSIZED = "web_oversized"  # a WebSocket message, or a request's URL and headers, was too long: disconnected
+WEB_ACCESS_ENDED = "web_access_ended"  # a ban, removal or revocation concerns a web client, or might: disconnected
+WEB_FAILED = "web_failed"  # a web client received any other error that ends its connection: disconnected
+TOKEN_EXPIRED = "token_expired"  # a web client did not renew its token in time: disconnected
+APP_CHANGED = "app_changed"  # a web client's app was removed or disabled, or its prefix or secret changed: disconnected
 MEMBERS_FULL = "members_full"  # a presence channel has too many members, or a web client too many channels: refused
 PRESENCE_FULL = "presence_full"  # a full shard left a member out: refused, or written again when there is room
 CLIENT_EVENTS_FAST = "client_events_fast"  # a web client sent too many events in a second: refused
@@ -73,15 +81,19 @@ REASONS: dict[str, str | None] = {
     RESTORE_GAP: (
         "a subscriber may have missed messages that the cluster has lost: it was notified of the gap, or disconnected"
     ),
-    UNSUBSCRIBED_BEHIND: None,
+    UNSUBSCRIBED_BEHIND: "a subscriber unsubscribed before it had caught up: a plain Redis client was disconnected",
     TOO_MANY_CURSORS: "a subscriber fell behind in too many channels: it was disconnected",
     HISTORY_UNREADABLE: "a client needed history that this node can't read: it was disconnected",
     REPLIES_UNREAD: "a client did not read its replies: it was disconnected",
     CLIENTS_MEMORY: "a client held too much of the node's memory: it was disconnected",
     COMMANDS_ABANDONED: "dropped the stalled commands of a client that had disconnected",
     USER_REVOKED: "a client was disconnected: its user was deleted or lost a required permission",
+    ACCESS_UNCONFIRMED: "authorized clients were disconnected: this process cannot confirm their access",
     MONITOR_SLOW: "a client of MONITOR did not keep up: it was disconnected",
     HOME_LOST: "clients were disconnected: their commands or state were on an upstream node that was lost",
+    CLIENT_KILLED: "a client was disconnected at an operator's request",
+    PROTOCOL_ERROR: "a client was disconnected: its input violated the protocol",
+    NODE_STOPPING: "clients were disconnected, to try another node: this process is stopping",
     API_UNSIGNED: "a backend's request was refused: it has no valid signature, secret or token",
     API_CROWDED: "a backend's connection was closed to make room for others",
     EVENTS_UNREAD: "a subscriber may have missed keyspace events: it was disconnected",
@@ -96,13 +108,17 @@ REASONS: dict[str, str | None] = {
     NODE_UNFIT: "listeners were disconnected, to try another node: this process cannot deliver messages",
     MEMORY_UNCONFIRMED: "messages of durability memory were acknowledged, but not confirmed on disk in time",
     POP_UNDELIVERED: "popped elements may be lost: their client had left, and putting them back failed",
-    WEB_SILENT: None,
+    WEB_SILENT: "a web client was disconnected: it did not answer a ping",
     WEB_REFUSED: None,
     WEB_UNSIGNED: None,
     WEB_FULL: "web clients were rejected: their app or this node has reached its connection limit",
     WEB_TOO_FAST: "web clients were rejected: their address opens connections too fast",
     WEB_OVERLOADED: "new web clients were rejected: this process is too busy. Add workers, edges or nodes",
     WEB_OVERSIZED: "a web client was disconnected: a message, or its URL and headers, was too long",
+    WEB_ACCESS_ENDED: "a web client was disconnected: access was withdrawn by a ban, a removal or a revocation",
+    WEB_FAILED: "a web client was disconnected with an error: the app's debug log has the cause",
+    TOKEN_EXPIRED: "a web client was disconnected: its token has expired",
+    APP_CHANGED: "web clients were disconnected: their app was removed, disabled or changed",
     MEMBERS_FULL: None,
     PRESENCE_FULL: (
         "presence is full: members were refused, or signed-in users and occupied channels are waiting for free capacity"
@@ -115,6 +131,10 @@ REASONS: dict[str, str | None] = {
     APPS_FULL: "an app was not added: the table of apps is full",
     HOOK_REFUSED: "webhook events were dropped because their receiver did not accept them, or their queue was full",
 }
+# These occur in normal operation, so their events are not logged as warnings.
+ROUTINE_REASONS = frozenset(
+    (UNSUBSCRIBED_BEHIND, CLIENT_KILLED, NODE_STOPPING, WEB_SILENT, WEB_ACCESS_ENDED, TOKEN_EXPIRED, APP_CHANGED)
+)
 
 
 class LostHistory(msgspec.Struct, frozen=True):

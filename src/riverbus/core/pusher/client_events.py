@@ -93,6 +93,8 @@ def _refusal(session: WebSession, said: ClientEvent) -> Reason | None:
     channel = session.app.prefix + name.encode()
     if channel not in session.subscribed["bus"] and (channel not in session.joining or name.startswith("presence-")):
         return Cause.CLIENT_EVENT_UNSUBSCRIBED(channel=name)
+    if session.is_withheld:
+        return Cause.ACCESS_UNCONFIRMED()
     if len(said.event) > limits.WEB_EVENT_LENGTH_MAX:
         return Cause.EVENT_NAME_INVALID(most=limits.WEB_EVENT_LENGTH_MAX, got=said.event)
     app = session.app

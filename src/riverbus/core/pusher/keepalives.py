@@ -27,11 +27,11 @@ class Receiver(Protocol):
     def is_closed(self) -> bool: ...
 
     @property
-    def is_blocked(self) -> bool: ...
+    def is_socket_full(self) -> bool: ...
 
     def pong(self) -> bytes: ...
 
-    def send(self, frame: bytes) -> None: ...
+    def send_keepalive(self, frame: bytes) -> None: ...
 
 
 class Keepalives:
@@ -61,8 +61,8 @@ class Keepalives:
             if session.is_closed:
                 continue
             queue.append((next_at, session, frame))
-            if not session.is_blocked:  # the output that already waits shows the client that the node is alive
-                session.send(frame)
+            if not session.is_socket_full:  # the output that already waits shows the client that the node is alive
+                session.send_keepalive(frame)
         if queue:
             due_at = queue[0][0]
             self._backend.schedule(now if due_at <= now else max(due_at, now + _PAUSE_S_MIN), self._send_due)

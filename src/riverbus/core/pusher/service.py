@@ -31,7 +31,7 @@ from riverbus.commands import (
 from riverbus.core.access.logins import host_of
 from riverbus.core.access.tokens import Tokens
 from riverbus.core.access.users import USERS_SHARD
-from riverbus.core.model.counters import NODE_UNFIT, WEB_FULL, WEB_TOO_FAST
+from riverbus.core.model.counters import ACCESS_UNCONFIRMED, NODE_UNFIT, WEB_FULL, WEB_TOO_FAST
 from riverbus.core.model.glob import literal
 from riverbus.core.model.presence import MemberChange
 from riverbus.core.model.shares import is_within_share
@@ -75,6 +75,7 @@ from riverbus.messages.revocations import EVERYTHING, ONLY_TOKENS
 
 _POLL_S = 1.0
 _CUT_OFF = Failure(4200, Cause.NO_MAJORITY())  # the client may try another node at once
+_READER_CUT_OFF = NotAccepted(str(_CUT_OFF.message))
 _NO_TRAFFIC = AppTraffic()
 
 
@@ -97,7 +98,7 @@ class PusherService:
         self.holders = AccessHolders(registry)
         table = registry.backend.view.revocations
         self._followed = table, table.stamp, table.changes
-        registry.access_lease.on_expired.append(self._on_lease_expired)
+        registry.access_lease.users.append(self)
         self.debug = DebugLog(registry, origin, lambda app_id: self.by_id.get(app_id))
         self.hooks = Hooks(registry, self.catch_up, self.debug)
         self.client_webhook_events = ClientWebhookEvents(registry.backend, registry.counters, origin)
@@ -407,25 +408,39 @@ class PusherService:
             if scope != ONLY_TOKENS:
                 self.presence.end_grace((app.prefix + scope.encode(), user.encode()))
 
-    def _on_lease_expired(self) -> None:
-        """Sends away all clients that have presented a credential, because it may have been withdrawn since."""
+    def on_lease_lapsed(self) -> None:
+        """Withholds the output of all clients that have presented a credential, because it may have been withdrawn.
+
+        Stream readers check the lease before they use a page (core/streams/reading.py).
+        """
         for session in self.sessions.values():
             if session.signers or session.grants:
-                session.on_blocked()  # so that it loses the events of this turn too
-                session.send_away(_CUT_OFF)
+                session.withhold_output()
+
+    def on_lease_regained(self) -> None:
+        for session in list(self.sessions.values()):
+            session.release_output()
+        self.token_waits.on_lease_regained()
         for reader in list(self.holders.readers):
-            reader.fail(NotAccepted(str(_CUT_OFF.message)))
+            reader.on_lease_regained()
+
+    def on_lease_lost(self) -> None:
+        for session in list(self.sessions.values()):
+            if session.is_withheld or self.token_waits.awaits_lease(session):
+                self._send_away(session, ACCESS_UNCONFIRMED)
+        for reader in list(self.holders.readers):
+            reader.send_away(ACCESS_UNCONFIRMED, _READER_CUT_OFF)
 
     def _listeners(self) -> Iterator[SendAway]:
         """Yields a function that disconnects each client and live stream reader (core/sessions/listeners.py)."""
         for session in self.sessions.values():
             if not session.is_closing and not session.is_cut_off:
-                yield partial(self._send_away, session)
+                yield partial(self._send_away, session, NODE_UNFIT)
         for reader in self.holders.readers:
-            yield partial(reader.fail, NotAccepted(str(_CUT_OFF.message)))
+            yield partial(reader.send_away, NODE_UNFIT, _READER_CUT_OFF)
 
-    def _send_away(self, session: WebSession) -> None:
-        session.count_drop(NODE_UNFIT)
+    def _send_away(self, session: WebSession, reason: str) -> None:
+        session.count_drop(reason)
         session.send_away(_CUT_OFF)
 
     def check_grants(self, session: WebSession) -> None:

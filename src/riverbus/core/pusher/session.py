@@ -19,12 +19,13 @@ from riverbus.core.access.tokens import Grant
 from riverbus.core.delivery.subscriber import LAST_WORDS_S, Subscriber
 from riverbus.core.journal.journal import Party
 from riverbus.core.loop.steps import Task
-from riverbus.core.model.counters import WEB_SILENT
+from riverbus.core.model.counters import CLIENT_KILLED
 from riverbus.core.ports.interfaces import Output
+from riverbus.core.pusher.drop_reasons import drop_reason_of
 from riverbus.core.pusher.ports import AppTraffic, WebEncoder, WebSessions
 from riverbus.core.pusher.shared_limits import NOTHING
 from riverbus.core.pusher.signatures import signer_of
-from riverbus.core.pusher.user_connections import TERMINATED, removal_of
+from riverbus.core.pusher.user_connections import OUTDATED, TERMINATED, removal_of
 from riverbus.core.pusher.watches import SUBSCRIPTION
 from riverbus.messages import ErrorReply, Message, MessageId
 from riverbus.messages.pusher import App, ClientEvent, Failure, Join, Notice, Ping, Said, SparingFrames, failure_of
@@ -226,7 +227,9 @@ class WebSession(Subscriber):
         if self.is_mute:
             if silent_s >= limits.WEB_POLL_S:
                 self.heard_at = now
-                self.send(self.encoder.keepalive())
+                self.send_keepalive(self.encoder.keepalive())
+        elif self.is_withheld:  # a ping would not be written, so this time does not count as silence
+            self.heard_at = now
         elif silent_s >= limits.WEB_SILENT_S and not self.is_pinged:
             self.is_pinged = True
             self.ping()
@@ -241,10 +244,9 @@ class WebSession(Subscriber):
         This is a task because all clients behind a failed proxy can reach their deadline in the same turn.
         """
         if self.heard_at == heard_at and not self.is_closed and not self.is_closing:
-            self.count_drop(WEB_SILENT)
             self.fail(failure_of(Cause.PING_UNANSWERED()))
             # End the session now. Otherwise the client would remain a member while its full socket fails to drain.
-            self.output.write(self.take())
+            self.output.write(self.take_last())
             self.on_closed()
             self.output.close()
             self.backend.schedule(self.backend.time() + LAST_WORDS_S, self.output.abort)
@@ -291,6 +293,8 @@ class WebSession(Subscriber):
             self.withdrawn += (scope,)
         self.pusher.debug.note(self, SUBSCRIPTION, "removed", scope)
         self.pusher.expel(self, channel)
+        if self.has_withheld_output:  # it may include this channel's events
+            self.send_away(OUTDATED)
         self.notify_removed(scope)
 
     def notify_removed(self, name: str) -> None:
@@ -320,7 +324,7 @@ class WebSession(Subscriber):
             super().close_without_backlog()
             return
         failure, close_at = self.last_words
-        self.output.write(self.take())
+        self.output.write(self.take_last())
         self.on_closed()
 
         def close() -> None:
@@ -348,7 +352,7 @@ class WebSession(Subscriber):
         return self.encoder.pong()
 
     def on_ping(self, ping: Ping) -> None:
-        self.send(self.pong())
+        self.send_keepalive(self.pong())
         if ping.keepalive:
             self.pusher.keepalives.add(self)
 
@@ -368,16 +372,25 @@ class WebSession(Subscriber):
         """
         if self.is_cut_off:
             return
+        if self.is_withheld and failure.is_final:
+            self.send_away(failure, refused)
+            return
         self._record(failure, refused)
         self.send(self.encoder.fail(failure))
         self.is_closing = self.is_closing or failure.is_final
 
     def _record(self, failure: Failure, refused: str) -> None:
+        """Notes an error in the app's debug log, and counts its drop reason if the error ends the connection."""
         if not self.is_closed and not self.is_closing:
             if refused := refused or _REFUSED.get(failure.code, ""):
                 self.pusher.debug.refuse_session(self, refused, failure.code, failure.message, failure.channel or "")
             if failure.is_final:
                 self.ended_by = failure.code, str(failure.message)
+                self._count_cause(failure.message.cause)
+
+    def _count_cause(self, cause: Cause) -> None:
+        if (reason := drop_reason_of(cause)) is not None:
+            self.count_drop(reason)
 
     def on_close_frame(self, code: int, reason: str) -> None:
         """Records the code and reason of the frame that closes the WebSocket.
@@ -387,9 +400,10 @@ class WebSession(Subscriber):
         self.ended_by = self.ended_by or (code, reason)
         if code in _BAD_FRAMES:
             self.pusher.debug.refuse_session(self, "message", code, _BAD_FRAMES[code](problem=reason))
+            self._count_cause(_BAD_FRAMES[code])
 
-    def disconnect(self, reason: str | None) -> None:
-        if reason is None:
+    def disconnect(self, reason: str) -> None:
+        if reason == CLIENT_KILLED:
             self.ended_by = self.ended_by or (0, "an operator disconnected it")
         super().disconnect(reason)
 
@@ -397,13 +411,21 @@ class WebSession(Subscriber):
         if not self.is_closed and not self.is_closing and not self.is_cut_off:
             self.add_reply(frame)
 
+    def send_keepalive(self, frame: bytes) -> None:
+        """Sends a frame that only shows that the node is alive, and may therefore overtake withheld output."""
+        if not self.is_withheld:
+            self.send(frame)
+        elif not (self.is_socket_full or self.is_closed or self.is_closing or self.is_cut_off):
+            self.output.write(frame)
+
     def own_part(self, frames: SparingFrames) -> bytes:
         """Returns shared frames without the events that exclude this client's sockets. `take` calls it."""
         return frames.without(self.sockets)
 
     def on_writable(self) -> None:
         super().on_writable()
-        self.pusher.on_writable(self)
+        if not self.is_blocked:
+            self.pusher.on_writable(self)
 
     def on_end(self) -> None:
         self.pusher.forget(self)

@@ -6,6 +6,9 @@ is then cached, so the code that uses the token never has to wait.
 pusher-js never retries a failed subscription, so a WebSocket message whose token is not ready is held instead of
 rejected. Later messages from the same client are held too, to preserve their order. If the keys cannot be fetched, the
 connection is closed with code 4100, which makes the client reconnect and subscribe again.
+
+Messages also wait here while the access lease is lapsed (core/sessions/access_lease.py), if they present a credential
+or change the subscriptions of a client whose output is withheld.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ from riverbus.core.pusher import grants
 from riverbus.core.pusher.provider_keys import ProviderKeys
 from riverbus.core.pusher.subscribing import is_private
 from riverbus.core.sessions.registry import Registry
-from riverbus.messages.pusher import App, ClientEvent, Join, Ping, Pong, Renew, Said, SignIn, failure_of
+from riverbus.messages.pusher import App, ClientEvent, Join, Ping, Pong, Quit, Renew, Said, SignIn, failure_of
 from riverbus.messages.refusals import Cause, Reason
 from riverbus.messages.tokens import FetchedKeys
 
@@ -49,6 +52,8 @@ class TokenWaits:
         self._keys = keys
         self._held: dict[WebSession, _HeldMessages] = {}
         self._shares = Shares()
+        self._lease = registry.access_lease
+        self._awaiting_lease: dict[WebSession, None] = {}
 
     @property
     def held_bytes(self) -> int:
@@ -88,17 +93,35 @@ class TokenWaits:
     def holds(self, session: WebSession, said: Said) -> bool:
         """Keeps a client's message for later and returns True, if its token or an earlier one has to wait."""
         if session not in self._held:
-            if session.app.provider is msgspec.UNSET or self.is_ready(session.app, _token_of(said)):
+            if self._lease.is_lapsed and self._needs_lease(session, said):
+                self._awaiting_lease[session] = None
+            elif session.app.provider is msgspec.UNSET or self.is_ready(session.app, _token_of(said)):
                 return False
+            else:
+                self._wait_for(session, _token_of(said))
             self._held[session] = _HeldMessages()
-            self._wait_for(session, _token_of(said))
         elif isinstance(said, Ping | Pong):
             return False
         self._add(session, said)
         return True
 
+    def _needs_lease(self, session: WebSession, said: Said) -> bool:
+        """True if the message must wait for the lease. A renewal must not, because the present token could expire."""
+        if not isinstance(said, Join | SignIn | Quit):
+            return False
+        return session.is_withheld or (bool(_token_of(said)) and self._lease.has_lapsed_since(session.began_at))
+
+    def awaits_lease(self, session: WebSession) -> bool:
+        return session in self._awaiting_lease
+
+    def on_lease_regained(self) -> None:
+        sessions, self._awaiting_lease = self._awaiting_lease, {}
+        for session in sessions:
+            self._on_waited(session, "", None)
+
     def forget(self, session: WebSession) -> None:
         """Drops a client's held messages."""
+        self._awaiting_lease.pop(session, None)
         if (held := self._held.pop(session, None)) is not None:
             self._shares.add(session.app.id, -held.size)
             held.messages.clear()
@@ -125,7 +148,10 @@ class TokenWaits:
     def _release(self, session: WebSession, awaited: str, error: Reason | None) -> Task[None]:
         """Handles a client's held messages, up to the next token that has to wait."""
         held = self._held.get(session, _HeldMessages())
-        while held.messages and not session.is_closing:
+        while held.messages and not session.is_closing and not session.is_cut_off:
+            if self._needs_lease(session, held.messages[0]):
+                self._awaiting_lease[session] = None
+                return
             token = _token_of(held.messages[0])
             if token != awaited and not self.is_ready(session.app, token):
                 self._wait_for(session, token)

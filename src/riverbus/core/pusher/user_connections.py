@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from riverbus.core.pusher.session import WebSession
     from riverbus.core.sessions.registry import Registry
     from riverbus.messages import BusError
-    from riverbus.messages.pusher import App
+    from riverbus.messages.pusher import App, BadRequest
 
 TERMINATED = failure_of(Cause.USER_BANNED())
 OUTDATED = failure_of(Cause.ACCESS_CHANGED())
@@ -58,7 +58,11 @@ class StreamReader(AccessHolder, Protocol):
     def check_access(self) -> bool:
         """Ends the reader and returns False if its credential or its app is no longer valid."""
 
-    def fail(self, error: BusError) -> None: ...
+    def send_away(self, drop_reason: str, error: BusError | BadRequest) -> None:
+        """Ends the reader with this error, and counts the drop reason."""
+
+    def on_lease_regained(self) -> None:
+        """Reads what has arrived while the access lease was lapsed."""
 
 
 class _Named(msgspec.Struct):
@@ -103,7 +107,9 @@ class AccessHolders:
 
         Returns False if the client must reconnect instead, because the credential may predate a withdrawal.
         """
-        if self._lease.has_expired_since(session.began_at) or (grant is None and self._has_outlived_rows(session)):
+        if self._lease.has_lapsed_since(session.began_at):
+            session.withhold_output()
+        if grant is None and self._has_outlived_rows(session):
             session.send_away(OUTDATED)
             return False
         if not session.users:

@@ -36,6 +36,7 @@ from riverbus.core.delivery.reports import (
 from riverbus.core.delivery.subscriber import Delivery, Subscriber
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task
+from riverbus.core.model.counters import CLIENT_KILLED
 from riverbus.core.model.membership import name_of
 from riverbus.core.model.rules import ChannelRule
 from riverbus.core.ports.queries import SubscriberLag
@@ -253,7 +254,7 @@ class Clients:
         client = self._connected.by_id.get(int(id_)) if id_.isdecimal() else self._connected.web_clients.get(id_)
         if client is None or client.is_closed:
             return False
-        client.disconnect(None)
+        client.disconnect(CLIENT_KILLED)
         return True
 
     def report_gaps(self, given: Given) -> list[GapReport]:

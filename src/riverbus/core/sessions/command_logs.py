@@ -69,7 +69,7 @@ class Monitors:
 
     def broadcast(self, line: Status) -> None:
         for session in list(self._registry):
-            if session.is_blocked:
+            if session.is_socket_full or (session.is_withheld and session.is_backlog_full):
                 session.disconnect(MONITOR_SLOW)
             else:
                 session.deliver(session.encoder.encode(line))

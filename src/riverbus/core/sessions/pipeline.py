@@ -273,7 +273,9 @@ class Pipeline:
         if is_occupied and self._waits_for_connection(asked):
             return 0
 
-        if session.awaits_lease and not facts.needs_no_auth and (count := self._without_lease(asked)) is not None:
+        # RESET or AUTH would separate withheld output from the subscriptions and the user that it must be judged by.
+        awaits_lease = session.awaits_lease and (session.is_withheld or not facts.needs_no_auth)
+        if awaits_lease and (count := self._without_lease(asked)) is not None:
             return count
 
         has_followers = at < len(behind)

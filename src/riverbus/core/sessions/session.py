@@ -31,7 +31,7 @@ from riverbus.commands import (
 from riverbus.core.access.rules import User
 from riverbus.core.delivery.replies import PendingReply
 from riverbus.core.delivery.subscriber import Subscriber
-from riverbus.core.model.counters import USER_REVOKED
+from riverbus.core.model.counters import NODE_STOPPING, USER_REVOKED
 from riverbus.core.sessions import stored_rights
 from riverbus.core.sessions.pipeline import Pipeline
 from riverbus.core.sessions.tracking import Tracking
@@ -44,6 +44,8 @@ if TYPE_CHECKING:
     from riverbus.core.delivery.waiting import RemoteClient, Waiting
     from riverbus.core.ports.interfaces import Output, ReplyEncoder
     from riverbus.core.sessions.registry import Registry
+
+DELETED = -1  # the `user_created` of a session whose user is gone. It never matches a later user with the same name
 
 
 class Session(Subscriber):
@@ -208,13 +210,13 @@ class Session(Subscriber):
 
         The connection is closed if the user was deleted, or may no longer receive what the client listens to. A
         subscriber's connection is also closed if a snapshot skipped versions of the user, because a skipped version may
-        have lacked that permission.
+        have lacked that permission. Withheld output cannot be checked again, so any change closes its connection.
         """
         if self.is_closed:
             return
         if user is None or user.created != self.user_created:
             self._take_rights(self.registry.users.rights_of(User(self.user)))
-            self.user_created = -1  # so that a later user with the same name never matches
+            self.user_created = DELETED
             self._revoke()
             return
         has_skipped = user.version > self.user_version + 1
@@ -222,8 +224,10 @@ class Session(Subscriber):
         rights = self.registry.users.rights_of(user)
         if rights is self.rights and not (is_forced or has_skipped):
             return
+        has_unjudged_output = self.has_withheld_output and (has_skipped or rights is not self.rights)
         self._take_rights(rights)
-        if (has_skipped and self.is_subscriber) or (rights is not None and not self._may_listen(rights)):
+        may_listen = rights is None or self._may_listen(rights)
+        if has_unjudged_output or (has_skipped and self.is_subscriber) or not may_listen:
             self._revoke()
         else:
             self._judge_unanswered()
@@ -278,7 +282,7 @@ class Session(Subscriber):
             if not may_show or (denial := rights.denial(without_database(command))) is None:
                 continue
             if is_subscribing:
-                self.disconnect(None if self.is_closing else USER_REVOKED)
+                self.disconnect(USER_REVOKED)
                 return
             self.on_denied(denial, "toplevel")
             pending.refusal = denial.reply(self.user)
@@ -287,13 +291,11 @@ class Session(Subscriber):
 
     def _revoke(self) -> None:
         """Closes the connection of a client that has lost a permission. Commands in flight are still answered."""
-        if not self.is_closing:
-            self.count_drop(USER_REVOKED)
         if self.is_blocked or self.blocked_read is not None or not self.unsubscribe_all():
-            self.disconnect(None)
+            self.disconnect(USER_REVOKED)
         elif not self.is_closed:
             self.registry.monitors.remove(self)
-            self.close_when_answered()
+            self.close_when_answered(USER_REVOKED)
             self._judge_unanswered()
 
     def on_denied(self, denial: Denial, context: str) -> None:
@@ -449,7 +451,7 @@ class Session(Subscriber):
         if self.pipeline.sequence is not None:  # some of the sequence's commands may still return to the backlog
             self.pipeline.sequence.is_last = True
         elif not self.pipeline.has_backlog and self.transaction is None and not self.is_closing:
-            self.close_when_answered()
+            self.close_when_answered(NODE_STOPPING)
 
     def stop(self) -> None:
         """Starts no more commands, and closes the connection after answering the commands that have started.
@@ -458,9 +460,10 @@ class Session(Subscriber):
         later, so call this method repeatedly until the connection is closed.
         """
         if self.is_only_waiting:
+            self.count_drop(NODE_STOPPING)
             self.finish()
         else:
-            self.close_when_answered()
+            self.close_when_answered(NODE_STOPPING)
 
     def finish(self) -> None:
         """Closes the connection of a client that has stopped sending: after the last reply, or at once if it is
@@ -468,16 +471,19 @@ class Session(Subscriber):
         """
         if self.blocked_read is None:
             self.unsubscribe_all()
-            self.close_when_answered()
+            self.close_when_answered(None)
         else:
             self.output.write(self.take_output())
             self.on_closed()
             self.output.close()
 
-    def close_when_answered(self) -> None:
-        """Drops the commands that have not started, and closes the connection after the pending replies, as
-        QUIT does.
+    def close_when_answered(self, reason: str | None) -> None:
+        """Drops the commands that have not started, and closes the connection after the pending replies.
+
+        `reason` is the drop reason. It is None if the client itself ends the connection, as with QUIT.
         """
+        if reason is not None and not self.is_closed and not self.is_closing:
+            self.count_drop(reason)
         self.pipeline.close()
         self.mark_dirty()
 

@@ -7,7 +7,7 @@ page and its encoded bytes.
 
 An SSE reader also has a `WebSession`. The session holds the reader's output, counts toward the client memory limit, and
 is closed when the process drains. While the socket is full, the reader fetches nothing, so the stream itself acts as
-the buffer.
+the buffer. For the same reason, a live reader simply stops reading while the access lease is lapsed.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from riverbus.core.delivery.waiting import BlockedRead
 from riverbus.core.model.shares import Shares
 from riverbus.core.ports.queries import ReadStream
 from riverbus.core.pusher import grants
+from riverbus.core.pusher.drop_reasons import drop_reason_of
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.user_connections import TERMINATED, UNKNOWN_USER
@@ -160,7 +161,17 @@ class LiveReader(PageReader, BlockedRead):
     It is in the queue of its key from `start` to `leave`. While it has its `client`, no session counts for it.
     """
 
-    __slots__ = ("_ends_at", "_is_fetching", "_was_woken", "access_stamp", "channels", "facts", "queue_position")
+    __slots__ = (
+        "_awaits_lease",
+        "_ends_at",
+        "_is_fetching",
+        "_lease",
+        "_was_woken",
+        "access_stamp",
+        "channels",
+        "facts",
+        "queue_position",
+    )
     is_live = True
     facts: StreamFacts | None  # of the last page that it went on from
 
@@ -171,7 +182,8 @@ class LiveReader(PageReader, BlockedRead):
     def start(self) -> None:
         self.channels, self.facts = (self.read.key,), None
         self._ends_at = self.backend.time() + self.lasts_s
-        self._is_fetching = self._was_woken = False
+        self._is_fetching = self._was_woken = self._awaits_lease = False
+        self._lease = self.service.pusher.registry.access_lease
         self.service.pusher.count_readers(self.read.app, 1)
         if self.read.tenant:
             self.service.live_readers.add(self.read.tenant, 1)
@@ -230,6 +242,11 @@ class LiveReader(PageReader, BlockedRead):
             self.fail(BadRequest(reason))
         return reason is None
 
+    def on_lease_regained(self) -> None:
+        if self._awaits_lease:
+            self._awaits_lease = False
+            self.fetch()
+
     def release_client(self) -> ReadClient | None:
         client, self.client = self.client, None
         if client is not None:
@@ -237,9 +254,16 @@ class LiveReader(PageReader, BlockedRead):
         return client
 
     def fail(self, error: BusError | BadRequest) -> None:
+        has_begun = self.facts is not None  # otherwise the error only refuses the request
+        self.send_away(drop_reason_of(_reason_of(error).cause) if has_begun else None, error)
+
+    def send_away(self, drop_reason: str | None, error: BusError | BadRequest) -> None:
+        """Ends the reader with this error, and counts the drop reason unless it is None."""
         client = self.release_client()
         self.leave()
         if client is not None:
+            if drop_reason is not None:
+                self.service.pusher.registry.counters.drop(drop_reason, self.read.address)
             client.fail(error)
 
     # --- pages --------------------------------------------------------------------------------------------------------
@@ -253,6 +277,12 @@ class LiveReader(PageReader, BlockedRead):
         if self.client is None:
             return bool(self.queue_position)  # an event stream that has begun reads on for its session
         return self.client.is_waiting()
+
+    def _on_fetched(self, outcome: StreamPage | BusError) -> None:
+        if self._lease.is_lapsed:
+            self._awaits_lease = True
+        else:
+            super()._on_fetched(outcome)
 
     def on_fetched(self, page: StreamPage) -> None:
         was_woken = self._was_woken
@@ -269,6 +299,9 @@ class LiveReader(PageReader, BlockedRead):
     def wake(self, shared: Shared) -> None:
         if self._is_fetching:
             self._was_woken = True
+            return
+        if self._lease.is_lapsed:
+            self._is_fetching = self._awaits_lease = True
             return
         query = self.query
         asked = query.after, query.incarnation, query.bytes_max
@@ -379,13 +412,15 @@ class EventReader(LiveReader):
         super().leave()
         self.session = None  # nobody collects the cycle
 
-    def fail(self, error: BusError | BadRequest) -> None:
+    def send_away(self, drop_reason: str | None, error: BusError | BadRequest) -> None:
         """Ends the read with an error.
 
         If its event stream has begun, the client learns the status when it comes back.
         """
-        self._close(error.reason if isinstance(error, BadRequest) else Cause.NOT_DONE(problem=error))
-        super().fail(error)
+        if self.session is not None and drop_reason is not None:
+            self.session.count_drop(drop_reason)
+        self._close(_reason_of(error))
+        super().send_away(drop_reason, error)
 
     def end(self) -> None:
         self._close(Cause.READ_ENDED())
@@ -507,6 +542,10 @@ class EventSession(WebSession):
         super().on_end()
         self.reader.leave()
         del self.reader  # the queue of polled sessions keeps this one for a while
+
+
+def _reason_of(error: BusError | BadRequest) -> Reason:
+    return error.reason if isinstance(error, BadRequest) else Cause.NOT_DONE(problem=error)
 
 
 def _cost_us(page: StreamPage) -> int:

@@ -60,6 +60,8 @@ class CoreBase(ABC):
         self.timers.now, self.timers.wall_ms = now, wall_ms
         self.timers.wall_micros = wall_micros
         self.registry.journal.time = now
+        if now >= self.registry.access_lease.check_at:
+            self.registry.access_lease.check()
 
     def end_turn(self, write_clients: Callable[[], None], after_work: Callable[[], None] | None = None) -> float | None:
         """Acts on the turn's inputs and writes the output. Returns the time of the next timer, or None.

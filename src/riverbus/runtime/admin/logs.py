@@ -17,7 +17,7 @@ from typing import Any, TextIO
 import structlog
 
 from riverbus.core.access.users import DenialLog
-from riverbus.core.model.counters import REASONS
+from riverbus.core.model.counters import REASONS, ROUTINE_REASONS
 from riverbus.core.model.membership import disk_number_of, name_of
 from riverbus.core.model.status import Status
 from riverbus.quoting import escaped
@@ -180,7 +180,8 @@ class Watch:
         self._log_refusals(denials)
         for reason, event in GIVEN_UP.items():
             if more := status.sessions.dropped.get(reason, 0) - before.sessions.dropped.get(reason, 0):
-                log.warning(event, count=more, client=last_dropped.get(reason), reason=reason)
+                write = log.info if reason in ROUTINE_REASONS else log.warning
+                write(event, count=more, client=last_dropped.get(reason), reason=reason)
 
     def _log_readiness(self, status: Status, before: Status, now: float) -> None:
         if status.reasons and not before.reasons:

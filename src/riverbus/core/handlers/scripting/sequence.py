@@ -36,6 +36,7 @@ from riverbus.core.handlers.scripting.gathering import FoundScripts, GatheredPip
 from riverbus.core.handlers.scripting.jobs import Job, SlowReason
 from riverbus.core.handlers.scripting.queue import ScriptQueue
 from riverbus.core.handlers.scripting.sending import send_later
+from riverbus.core.model.counters import NODE_STOPPING
 from riverbus.core.ports.writes import Result
 from riverbus.core.sessions.long_replies import BoundedEncoder
 from riverbus.core.sessions.registry import Registry
@@ -139,7 +140,7 @@ class CommandSequence(Job):
         positions = [at for at, step in enumerate(steps) if step is not None]
         has_left = session.is_closed or session in session.registry.hung_up.sessions
         if has_left and self._undo_pops(dict(zip(positions, result, strict=False))):
-            session.disconnect(None)
+            session.abort()
         if session.is_closed:
             return
         encoder = cast("BoundedEncoder", session.encoder)
@@ -251,7 +252,7 @@ class CommandSequence(Job):
             session.pipeline.expect(pending, is_alone=True)
             pending.resolve(reply)
         if self.is_last and self._has_all_input:
-            session.close_when_answered()
+            session.close_when_answered(NODE_STOPPING)
         elif not session.is_direct or session.is_lagging:
             session.pipeline.update_direct()
             session.on_answered()
