@@ -42,9 +42,9 @@ _COUNTS = {
 
 def headline_table(rows: Sequence[Row]) -> list[str]:
     """Returns a table with a line for each of the README's scenarios, and a column for each comparable system."""
-    systems = [system for system in _grouped(rows, "system") if system not in _overloaded(rows)]
+    systems = [system for system in grouped(rows, "system") if system not in _overloaded(rows)]
     lines = []
-    for scenario, runs in _grouped(rows, "scenario").items():
+    for scenario, runs in grouped(rows, "scenario").items():
         if scenario in HEADLINES:
             outcomes = {run.details["system"]: _outcome(run) for run in runs}
             lines.append([scenario, *(outcomes.get(system, "not measured") for system in systems)])
@@ -58,17 +58,17 @@ def overload_notes(rows: Sequence[Row]) -> list[str]:
 
 def _overloaded(rows: Sequence[Row]) -> list[str]:
     """Returns the systems that turned visitors away although all of their servers were running."""
-    runs = _grouped(rows, "scenario").get(CONTROL, [])
+    runs = grouped(rows, "scenario").get(CONTROL, [])
     return [str(run.details["system"]) for run in runs if _count(run, "failed_views")]
 
 
 def section(rows: Sequence[Row]) -> list[str]:
     """Returns a table for each scenario."""
-    tables = (["", f"### {scenario}", "", *_all_counts(runs)] for scenario, runs in _grouped(rows, "scenario").items())
+    tables = (["", f"### {scenario}", "", *_all_counts(runs)] for scenario, runs in grouped(rows, "scenario").items())
     return [_SECTION, *chain.from_iterable(tables)]
 
 
-def _grouped(rows: Iterable[Row], detail: str) -> dict[str, list[Row]]:
+def grouped(rows: Iterable[Row], detail: str) -> dict[str, list[Row]]:
     groups: dict[str, list[Row]] = {}
     for row in rows:
         groups.setdefault(str(row.details[detail]), []).append(row)
@@ -97,4 +97,4 @@ def _all_counts(runs: Sequence[Row]) -> list[str]:
         for name, title in _COUNTS.items()
     ]
     lines.append(["Longest pause", *(f"**error**: {run.error}" if run.error else _pause(run) for run in runs)])
-    return table(["Count", *_grouped(runs, "system")], lines, "---:")
+    return table(["Count", *grouped(runs, "system")], lines, "---:")

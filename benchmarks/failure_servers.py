@@ -1,4 +1,4 @@
-"""The deployments of the failure benchmark: three servers each, set up for the best recovery that they offer.
+"""The deployments of the failure benchmark: three servers behind HAProxy, set up for their best recovery.
 
 Sockudo and Centrifugo use a Redis primary with a replica and three Sentinels. Their failure detection is much faster
 than its defaults, so that a pause shows the design and not a cautious default. docs/benchmarks/failures.md explains
@@ -7,21 +7,29 @@ each setting.
 
 from __future__ import annotations
 
+import tomllib
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from subprocess import Popen
 from typing import cast
 
+import tomli_w
+
+from benchmarks.failure_proxy import Proxy, haproxy
+from benchmarks.failure_setup import RIVERBUS, Setup, generated_setup
 from benchmarks.harness import child, find_program, free_ports, scratch_directory, wait_until
-from benchmarks.peers import REDIS, Cluster, centrifugo, is_healthy, redis_node, resp_call, riverbus_nodes
-from benchmarks.site_load import BATCHED, SECRET, SOCKUDO_READY_PATH, app_config, sockudo_cluster
+from benchmarks.load import Interactive
+from benchmarks.peers import REDIS, Cluster, centrifugo, is_healthy, redis_node, resp_call, settled_leader
+from benchmarks.site_load import BATCHED, SECRET, SOCKUDO_READY_PATH, app_config, sockudo_cluster, visiting
+from riverbus.runtime.provision.layout import Member
 from tests.kit.databases import database_server
 
 SENTINEL_DOWN_AFTER_MS = 1000
 STOP_SECONDS_MAX = 70  # longer than Riverbus's `node.leave`
+_RIVERBUS_READY_PATH = "/ready"
 _PRIMARY = "site"
 _SOCKUDO_RECOVERY = (
     "CONNECTION_RECOVERY_ENABLED=true",
@@ -63,14 +71,23 @@ _CENTRIFUGO_ALERT_CLIENTS = {"presence_update_interval": "1s", "channel_position
 class Deployment:
     """Three servers that hold clients. The last server never orders messages."""
 
-    servers: Sequence[Cluster]
-    orderer: Cluster  # Riverbus's leader, or the Redis primary
-    ready_path: str  # for health checks
+    servers: list[Cluster]
+    upstream: Sequence[Cluster]  # the Redis primary, or the nodes behind Riverbus's edges
+    setup: Setup
+    proxy: Proxy
+    ready_path: str
     _stack: ExitStack
 
     @property
-    def ports(self) -> list[int]:
-        return [server.pages for server in self.servers]
+    def orderer(self) -> Cluster:
+        """Riverbus's leader, or the Redis primary."""
+        return (self.upstream or self.servers)[0]
+
+    def visiting(
+        self, count: int, clients: str, hook_port: int = 0, role: str = "drill"
+    ) -> AbstractContextManager[Interactive]:
+        """Runs the load generator, which reaches the servers only through the proxy."""
+        return visiting([self.proxy.port], count, hook_port, self.setup.ca, clients, role)
 
     def kill_at_end(self, server: Cluster) -> None:
         """Prevents the wait for a graceful stop, which a frozen or unreachable server cannot complete."""
@@ -81,10 +98,23 @@ class Deployment:
         old = process_of(server)
         old.terminate()
         old.wait(STOP_SECONDS_MAX)
+        self.start_again([server])
+
+    def start_again(self, servers: Sequence[Cluster]) -> None:
+        """Starts these stopped servers together, and waits until all of them are ready."""
         log = self._stack.enter_context(scratch_directory()) / "log"
-        new = self._stack.enter_context(child(cast("list[str]", old.args), log))
-        self._stack.callback(new.kill)
-        wait_until(partial(is_healthy, server.pages, self.ready_path), "a restarted server", new, log)
+        started = [_started(self._stack, cast("list[str]", process_of(server).args), log) for server in servers]
+        for server, new in zip(servers, started, strict=True):
+            self.servers[self.servers.index(server)] = replace(server, pid=new.pid, process=new)
+        for server, new in zip(servers, started, strict=True):
+            is_ready = partial(is_healthy, server.pages, self.ready_path, self.setup.ca)
+            wait_until(is_ready, "a restarted server", new, log)
+
+
+def _started(stack: ExitStack, command: Sequence[str], log: Path) -> Popen[bytes]:
+    process = stack.enter_context(child(command, log))
+    stack.callback(process.kill)  # a graceful stop takes seconds
+    return process
 
 
 def process_of(server: Cluster) -> Popen[bytes]:
@@ -93,22 +123,53 @@ def process_of(server: Cluster) -> Popen[bytes]:
 
 
 @contextmanager
-def riverbus(hook_port: int) -> Iterator[Deployment]:
-    with riverbus_nodes(app_config(hook_port, BATCHED)) as nodes, ExitStack() as stack:
-        yield Deployment(nodes, nodes[0], "/ready?allow=full-disks", stack)
+def riverbus(hook_port: int, edges: int = 0) -> Iterator[Deployment]:
+    """Runs the generated configurations, with the site's app. If there are edges, they hold all clients."""
+    [app] = tomllib.loads(app_config(hook_port, BATCHED))["app"]
+    with generated_setup(edges) as setup, ExitStack() as stack:
+        for config in map(setup.config_of, setup.nodes):
+            settings = tomllib.loads(config.read_text())
+            settings["app"][0] |= app
+            config.write_text(tomli_w.dumps(settings))
+        nodes = _run_members(stack, setup, "serve", setup.nodes)
+        settled_leader(nodes[0].admin, setup.ca, setup.credential("admin-token"))
+        servers, upstream = (_run_members(stack, setup, "edge", setup.edges), nodes) if edges else (nodes, [])
+        yield Deployment(servers, upstream, setup, stack.enter_context(haproxy(setup)), _RIVERBUS_READY_PATH, stack)
+
+
+def _run_members(stack: ExitStack, setup: Setup, command: str, members: Sequence[Member]) -> list[Cluster]:
+    """Starts these nodes or edges, and waits until all of them are ready."""
+    servers, logs = [], [setup.directory / f"{member.folder}.log" for member in members]
+    for member, log in zip(members, logs, strict=True):
+        process = _started(stack, [*RIVERBUS, command, "--config", str(setup.config_of(member))], log)
+        resp, admin, http = (member.ports[section] for section in ("resp", "admin", "http"))
+        servers.append(Cluster("resp", resp, [], process.pid, admin, http, process=process))
+    for server, log in zip(servers, logs, strict=True):
+        is_ready = partial(is_healthy, server.pages, _RIVERBUS_READY_PATH, setup.ca)
+        wait_until(is_ready, f"riverbus {command}", process_of(server), log)
+    return servers
+
+
+@contextmanager
+def _peer_behind_proxy(setup: Setup, servers: list[Cluster], primary: Cluster, ready_path: str) -> Iterator[Deployment]:
+    with haproxy(setup, ready_path) as proxy, ExitStack() as stack:
+        yield Deployment(servers, [primary], setup, proxy, ready_path, stack)
 
 
 @contextmanager
 def sockudo(hook_port: int, *variables: str, detects_silence: bool = False) -> Iterator[Deployment]:
     """Without further variables, a server can replay only the events that were published through it."""
-    with _redis_with_sentinels() as (primary, sentinel_ports):
+    with generated_setup() as setup, _redis_with_sentinels() as (primary, sentinel_ports):
         redis = {"name": _PRIMARY, "sentinels": [{"host": "127.0.0.1", "port": port} for port in sentinel_ports]}
         settings: dict[str, object] = {"database": {"redis": redis}}
         if detects_silence:
             settings["adapter"] = {"redis": _SOCKUDO_ALERT_ADAPTER}
             variables += _SOCKUDO_ALERT_VARIABLES
-        with sockudo_cluster(hook_port, [*_SOCKUDO_RECOVERY, *variables], settings) as servers, ExitStack() as stack:
-            yield Deployment(servers, primary, SOCKUDO_READY_PATH, stack)
+        with (
+            sockudo_cluster(hook_port, [*_SOCKUDO_RECOVERY, *variables], settings, setup.listeners) as servers,
+            _peer_behind_proxy(setup, servers, primary, SOCKUDO_READY_PATH) as deployment,
+        ):
+            yield deployment
 
 
 @contextmanager
@@ -127,13 +188,14 @@ def centrifugo_with_recovery(_hook_port: int, detects_silence: bool = False) -> 
     """Centrifugo has no webhooks for presence or occupancy."""
     presence = {"name": "rooms", "presence": True, "join_leave": True, "force_push_join_leave": True}
     channels = {"without_namespace": _CENTRIFUGO_RECOVERY, "namespaces": [_CENTRIFUGO_RECOVERY | presence]}
-    with _redis_with_sentinels() as (primary, (first, *others)), ExitStack() as stack:
+    with generated_setup() as setup, _redis_with_sentinels() as (primary, (first, *others)), ExitStack() as stack:
         url = f"redis+sentinel://127.0.0.1:{first}?sentinel_master_name={_PRIMARY}"
         url += "".join(f"&addr=127.0.0.1:{port}" for port in others)
         client = _CENTRIFUGO_CLIENTS | (_CENTRIFUGO_ALERT_CLIENTS if detects_silence else {})
         redis = _CENTRIFUGO_ALERT_REDIS if detects_silence else {}
-        servers = [stack.enter_context(centrifugo(url, channels, client=client, redis=redis)) for _ in range(3)]
-        yield Deployment(servers, primary, "/health", stack)
+        start = partial(centrifugo, url, channels, client=client, redis=redis)
+        servers = [stack.enter_context(start(listener=listener)) for listener in setup.listeners]
+        yield stack.enter_context(_peer_behind_proxy(setup, servers, primary, "/health"))
 
 
 @contextmanager

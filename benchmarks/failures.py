@@ -20,13 +20,12 @@ from itertools import product
 from typing import NoReturn
 
 from benchmarks import failure_servers, report
-from benchmarks.failure_proxy import haproxy
 from benchmarks.failure_servers import Deployment
 from benchmarks.harness import FULL, BenchmarkError, Budget, Row, described, free_ports, processor_time, steal_since
 from benchmarks.load import Interactive
 from benchmarks.peers import Cluster
 from benchmarks.results import Results, this_machine
-from benchmarks.site_load import VISITORS, visiting
+from benchmarks.site_load import VISITORS
 
 VIEWS = 100  # per second
 CALM_S = 4.0  # before the failure
@@ -57,7 +56,6 @@ class System:
 class Scenario:
     title: str
     inject: Callable[[Deployment, Interactive], None]  # returns when the load may end
-    has_proxy: bool = False  # without HAProxy, the generator skips the servers that refuse connections
     network: Callable[[], AbstractContextManager[None]] = nullcontext
 
 
@@ -82,7 +80,7 @@ def failing(
     return inject
 
 
-def _kill(pid: int) -> None:
+def kill(pid: int) -> None:
     os.kill(pid, signal.SIGKILL)
 
 
@@ -92,12 +90,12 @@ def _cut_networks(_deployment: Deployment, site: Interactive) -> None:
         time.sleep(2 * OUTAGE_S)
 
 
-def _restart_all(deployment: Deployment, site: Interactive) -> None:
+def _restart_all(deployment: Deployment, _site: Interactive) -> None:
     for server in deployment.servers:
-        site.do("route", [port for port in deployment.ports if port != server.pages])
+        deployment.proxy.set_state(server, "drain")
         time.sleep(_DRAIN_S)
         deployment.restart(server)
-        site.do("route", deployment.ports)
+        deployment.proxy.set_state(server, "ready")
         time.sleep(_BETWEEN_RESTARTS_S)
 
 
@@ -114,8 +112,8 @@ SYSTEMS = {
     ),
 }
 SCENARIOS = {
-    "server": Scenario("A server is killed", failing(follower, _kill)),
-    "orderer": Scenario("The leader or Redis primary is killed", failing(orderer, _kill)),
+    "server": Scenario("A server is killed", failing(follower, kill)),
+    "orderer": Scenario("The leader or Redis primary is killed", failing(orderer, kill)),
     "network": Scenario(f"Clients lose their network for {OUTAGE_S} s", _cut_networks),
     "deployment": Scenario("All servers restart in turn", _restart_all),
 }
@@ -127,8 +125,7 @@ def drill(system: System, scenario: Scenario, visitors: int = VISITORS) -> Count
     with (
         scenario.network(),
         system.start(hook_port) as deployment,
-        haproxy(deployment.ports, deployment.ready_path) if scenario.has_proxy else nullcontext(0) as proxy_port,
-        visiting([proxy_port] if proxy_port else deployment.ports, visitors, hook_port, clients=system.clients) as site,
+        deployment.visiting(visitors, system.clients, hook_port) as site,
     ):
         site.do("start", VIEWS * visitors / VISITORS, LOAD_S_MAX)
         before = processor_time()

@@ -94,6 +94,7 @@ class Interactive:
 
     def __init__(self, process: subprocess.Popen[str]) -> None:
         self._process = process
+        self.pid = process.pid
 
     def begin(self, *command: Option) -> None:
         assert self._process.stdin is not None

@@ -21,6 +21,7 @@ import urllib.request
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
+from http.client import HTTPResponse
 from pathlib import Path
 from subprocess import Popen
 from typing import Any
@@ -82,6 +83,16 @@ class Cluster:
     @property
     def all(self) -> list[int]:
         return [self.leader, *self.others]
+
+
+@dataclass(frozen=True, slots=True)
+class TlsListener:
+    """The port at which a server accepts HTTPS, and the server's PEM files."""
+
+    port: int
+    certificate: Path
+    key: Path
+    ca: Path
 
 
 def issue_certificate(directory: Path) -> tuple[Path, Path, Path]:
@@ -365,19 +376,19 @@ def riverbus_cluster(checkout: Checkout = THIS, config: str = "", shards: int = 
             admin = re.search(r"http://127\.0\.0\.1:(\d+)/metrics", log.read_text())
             if admin is None:
                 raise BenchmarkError(f"riverbus dev names no admin port: {log.read_text()[:300]}")
-            leader = base + _settled_leader(int(admin[1])) - 1
+            leader = base + settled_leader(int(admin[1])) - 1
             others = [port for port in range(base, base + 3) if port != leader]
             data = directory / "data" / "node-1"
             yield Cluster("resp", leader, others, process.pid, int(admin[1]), data=data)
 
 
-def _settled_leader(admin: int) -> int:
+def settled_leader(admin: int, ca: Path | None = None, token: str = "") -> int:
     """Which node leads CHANNEL, once each shard is with its preferred leader. Any other leader would hand it over."""
     leaders: list[int] = []
     members = Members.founding(1, (1, 2, 3))
     until = time.monotonic() + START_SECONDS_MAX
     while time.monotonic() < until:
-        with urllib.request.urlopen(f"http://127.0.0.1:{admin}/status", timeout=REPLY_SECONDS_MAX) as response:
+        with _get(admin, "/status", ca, token) as response:
             leaders = [shard["leader"] for shard in json.load(response)["shards"]]
         if leaders == [members.preferred_leader(shard) for shard in range(len(leaders))]:
             return leaders[ShardMap(len(leaders)).shard_of(CHANNEL.encode())]
@@ -443,7 +454,7 @@ def riverbus_nodes(
             nodes.append((node, process, log))
         for cluster, process, log in nodes:
             wait_until(partial(_is_publishing, cluster.leader), "riverbus serve", process, log)
-        _settled_leader(nodes[0][0].admin)
+        settled_leader(nodes[0][0].admin)
         yield [cluster for cluster, _, _ in nodes]
 
 
@@ -491,14 +502,17 @@ def centrifugo(
     consumers: Sequence[object] = (),
     client: Mapping[str, object] | None = None,
     redis: Mapping[str, object] | None = None,
+    listener: TlsListener | None = None,
 ) -> Iterator[Cluster]:
     """One server, with its engine in memory or at this Redis. Everybody may connect, subscribe and publish."""
     program = find_program("centrifugo", "make peers")
     with scratch_directory() as directory:
-        port, log, config = free_ports(1), directory / "log", directory / "config.json"
+        log, config = directory / "log", directory / "config.json"
+        port, ca = (listener.port, listener.ca) if listener else (free_ports(1), None)
+        tls = {"enabled": True, "cert_pem": str(listener.certificate), "key_pem": str(listener.key)} if listener else {}
         engine = {"type": "redis", "redis": {"address": redis_url, **(redis or {})}}
         settings = {
-            "http_server": {"address": "127.0.0.1", "port": str(port)},
+            "http_server": {"address": "127.0.0.1", "port": str(port), "tls": tls},
             "client": {"insecure": True, "allowed_origins": ["*"], **(client or {})},
             "http_api": {"insecure": True},
             "health": {"enabled": True},
@@ -509,7 +523,7 @@ def centrifugo(
         }
         config.write_text(json.dumps(settings))
         with child([program, "--config", str(config)], log) as process:
-            wait_until(lambda: is_healthy(port), "centrifugo", process, log)
+            wait_until(lambda: is_healthy(port, ca=ca), "centrifugo", process, log)
             yield Cluster("centrifugo", port, [], process.pid, pages=port, process=process)
 
 
@@ -534,7 +548,16 @@ def durable_streams() -> Iterator[Cluster]:
             yield Cluster("http", port, [], process.pid, pages=port)
 
 
-def is_healthy(port: int, path: str = "/health") -> bool:
+def is_healthy(port: int, path: str = "/health", ca: Path | None = None) -> bool:
     """Raises OSError unless the server answers with a success."""
-    with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=REPLY_SECONDS_MAX) as answer:
-        return bool(answer.status == 200)
+    with _get(port, path, ca) as answer:
+        return answer.status == 200
+
+
+def _get(port: int, path: str, ca: Path | None = None, token: str = "") -> HTTPResponse:
+    """Sends a request to a server on loopback, with TLS if `ca` is given."""
+    url = f"{'https' if ca else 'http'}://127.0.0.1:{port}{path}"
+    request = urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"} if token else {})
+    context = ssl.create_default_context(cafile=ca) if ca else None
+    response: HTTPResponse = urllib.request.urlopen(request, timeout=REPLY_SECONDS_MAX, context=context)
+    return response

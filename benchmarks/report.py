@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
-from benchmarks import chart, failure_report, labels, model
+from benchmarks import chart, crowd_report, failure_report, labels, model
 from benchmarks.cost_table import cost_table
 from benchmarks.harness import FULL, Row
 from benchmarks.results import FILE_NAME, PUBLISHED, TREE, Results
@@ -20,6 +20,7 @@ README = TREE / "README.md"
 TITLES = {
     "failures": "Failures",
     "silent_failures": "Silent failures",
+    "crowds": "Crowds",
     "busy_site": "A busy site",
     "applications": "Application loads",
     "command_sweep": "A sweep of commands",
@@ -42,9 +43,10 @@ TITLES = {
 }
 NAMES = tuple(TITLES)
 # The benchmarks that render their own section of results.md, including their details.
-OWN_SECTIONS: dict[str, Callable[[Sequence[Row]], list[str]]] = dict.fromkeys(
-    failure_report.BENCHMARKS, failure_report.section
-)
+OWN_SECTIONS: dict[str, Callable[[Sequence[Row]], list[str]]] = {
+    **dict.fromkeys(failure_report.BENCHMARKS, failure_report.section),
+    "crowds": crowd_report.section,
+}
 
 _README_TABLES = re.compile(r"(?<=<!-- benchmarks.report -->\n).*?(?=<!-- end -->)", re.DOTALL)
 _HEAD = ("Load", "Riverbus", "Peer", "Peer's result", "Ratio")

@@ -1,7 +1,7 @@
 """The stored results of one run: its rows, and the machine and commit on which all of them were measured.
 
 A file of results has room for only one machine, so that ratios from different runs cannot be mixed. Only the benchmarks
-of failures, which have no ratios, can be replaced by a separate run, and the file then records that run's machine too.
+of failures, which publish no ratios, can be replaced by a separate run, and the file then records that run's machine.
 """
 
 from __future__ import annotations

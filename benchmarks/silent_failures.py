@@ -2,7 +2,7 @@
 
     python -m benchmarks.silent_failures [--system NAME] [--scenario NAME] [--publish]
 
-This is the benchmark of failures with HAProxy in front of every system. docs/benchmarks/failures.md has the method.
+These scenarios extend the benchmark of failures. docs/benchmarks/failures.md has the method.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from benchmarks.network_faults import drop_packets, private_network
 from benchmarks.peers import Cluster
 
 
-def _freeze(pid: int) -> None:
+def freeze(pid: int) -> None:
     os.killpg(pid, signal.SIGSTOP)
 
 
 def _frozen(title: str, victim: Callable[[failure_servers.Deployment], Cluster]) -> Scenario:
-    return Scenario(title, failing(victim, _freeze), has_proxy=True)
+    return Scenario(title, failing(victim, freeze))
 
 
 def _unreachable(title: str, victim: Callable[[failure_servers.Deployment], Cluster]) -> Scenario:
-    return Scenario(title, failing(victim, drop_packets), has_proxy=True, network=private_network)
+    return Scenario(title, failing(victim, drop_packets), network=private_network)
 
 
 SCENARIOS = {

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from benchmarks.harness import child, find_program, free_ports, scratch_directory, wait_until
 from benchmarks.load import Interactive, talking_to
-from benchmarks.peers import Cluster, is_healthy, redis_server
+from benchmarks.peers import Cluster, TlsListener, is_healthy, redis_server
 
 SOCKUDO = "Sockudo"
 SOCKUDO_READY_PATH = "/up/1"
@@ -59,11 +59,11 @@ def run(site: Interactive, views: float, warmup_s: float, seconds: float) -> Per
 
 @contextmanager
 def visiting(
-    ports: Sequence[int], count: int, hook_port: int = 0, ca: Path | None = None, clients: str = ""
+    ports: Sequence[int], count: int, hook_port: int = 0, ca: Path | None = None, clients: str = "", role: str = "drill"
 ) -> Iterator[Interactive]:
-    """Runs the generator with so many visitors at these servers. With `clients`, it runs a failure drill."""
+    """Runs the generator with so many visitors at these servers. With `clients`, it plays `role` in a failure."""
     options = {"ports": ",".join(map(str, ports)), "key": KEY, "secret": SECRET, "visitors": count}
-    options |= {"hooks": hook_port, "ca": ca or "", "clients": clients}
+    options |= {"hooks": hook_port, "ca": ca or "", "clients": clients, "role": role}
     flags = [f"-{name}={value}" for name, value in options.items()]
     with talking_to([find_program("visitors", "make peers"), *flags]) as site:
         yield site
@@ -85,9 +85,15 @@ def sockudo_servers(hook_port: int) -> Iterator[list[int]]:
 
 @contextmanager
 def sockudo_cluster(
-    hook_port: int, variables: Sequence[str], settings: Mapping[str, object] | None = None
+    hook_port: int,
+    variables: Sequence[str],
+    settings: Mapping[str, object] | None = None,
+    listeners: Sequence[TlsListener] = (),
 ) -> Iterator[list[Cluster]]:
-    """Runs three servers. `variables` and `settings` name their Redis, and override the usual configuration."""
+    """Runs three servers. `variables` and `settings` name their Redis, and override the usual configuration.
+
+    With `listeners`, the servers use TLS.
+    """
     program = find_program("sockudo", "make sockudo")
     policy = {
         "limits": {"max_connections": 100_000, "max_client_events_per_second": 10},
@@ -101,10 +107,15 @@ def sockudo_cluster(
         config.write_text(json.dumps({"app_manager": apps, **(settings or {})}))
         first = free_ports(3)
         servers = []
-        for port in range(first, first + 3):
-            command = ["env", *_SOCKUDO_SETTINGS, *variables, f"PORT={port}", program, "--config", str(config)]
+        for index in range(3):
+            port, ca, tls = first + index, None, []
+            if listeners:
+                listener = listeners[index]
+                port, ca = listener.port, listener.ca
+                tls = ["SSL_ENABLED=true", f"SSL_CERT_PATH={listener.certificate}", f"SSL_KEY_PATH={listener.key}"]
+            command = ["env", *_SOCKUDO_SETTINGS, *variables, *tls, f"PORT={port}", program, "--config", str(config)]
             process = stack.enter_context(child(command, log))
             stack.callback(process.kill)  # a graceful stop takes seconds
-            wait_until(partial(is_healthy, port, SOCKUDO_READY_PATH), "sockudo", process, log)
+            wait_until(partial(is_healthy, port, SOCKUDO_READY_PATH, ca), "sockudo", process, log)
             servers.append(Cluster("pusher", port, [], process.pid, pages=port, process=process))
         yield servers

@@ -52,12 +52,16 @@ func attemptUntil(deadline time.Time, r request) (failures int, hasSucceeded boo
 }
 
 func attempt(r request) error {
+	return attemptWith(client(), attemptTimeout, r)
+}
+
+func attemptWith(backend *http.Client, timeout time.Duration, r request) error {
 	return balance(func(address string) error {
-		limited, cancel := context.WithTimeout(context.Background(), attemptTimeout)
+		limited, cancel := context.WithTimeout(context.Background(), timeout)
 		defer cancel()
-		outgoing, _ := http.NewRequestWithContext(limited, r.method, "http://"+address+r.path, strings.NewReader(r.body))
+		outgoing, _ := http.NewRequestWithContext(limited, r.method, origin("http", address)+r.path, strings.NewReader(r.body))
 		outgoing.Header.Set("Content-Type", "application/json")
-		response, err := client().Do(outgoing)
+		response, err := backend.Do(outgoing)
 		if err != nil {
 			return err
 		}

@@ -38,6 +38,10 @@ func (centrifugoProtocol) newClient(t *tab) protocolClient {
 	return &centrifugoClient{tab: t, positions: map[string]centrifugoPosition{}}
 }
 
+func (centrifugoProtocol) libraryRetries() retryRule {
+	return &centrifugeRetries{}
+}
+
 func (centrifugoProtocol) publishRequest(channel string, data payload, idempotencyKey string) request {
 	body := object{"channel": withNamespace(channel), "data": data, "idempotency_key": idempotencyKey}
 	return request{http.MethodPost, "/api/publish", encoded(body)}

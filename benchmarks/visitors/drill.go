@@ -10,13 +10,10 @@
 package main
 
 import (
-	"bufio"
-	"encoding/json"
 	"fmt"
 	"log"
 	"math"
 	"math/rand"
-	"os"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -37,23 +34,13 @@ var (
 )
 
 func serveDrill() {
-	if dialect = protocols[*clients]; dialect == nil {
-		log.Fatalf("-clients must be pusher, riverbus, sockudo or centrifugo, got %q", *clients)
-	}
-	route(*ports)
 	tabs = make([]atomic.Pointer[tab], *seatCount)
 	go tick()
-	fillSeats(openTab)
+	fillSeats(arrivalsAtOnce, openTab)
 	stop := func() {}
-	output := json.NewEncoder(os.Stdout)
-	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
+	serveCommands(func(matches matcher) any {
 		var amount, seconds float64
 		var list string
-		matches := func(format string, values ...any) bool {
-			_, err := fmt.Sscanf(input.Text(), format, values...)
-			return err == nil
-		}
-		answer := object{}
 		switch {
 		case matches("start %g %g", &amount, &seconds):
 			stop = startLoad(amount, duration(seconds))
@@ -71,12 +58,12 @@ func serveDrill() {
 		case matches("finish %g %g", &amount, &seconds):
 			stop()
 			audit.end(duration(amount))
-			answer = finish(duration(seconds))
+			return finish(duration(seconds))
 		default:
-			log.Fatalf("a line must be start, route, cut, await or finish with their arguments, got %q", input.Text())
+			return nil
 		}
-		output.Encode(answer)
-	}
+		return object{}
+	})
 }
 
 // startLoad returns a function that ends the load and waits for the actions that have begun.
@@ -111,7 +98,10 @@ func startLoad(views float64, limit time.Duration) (stop func()) {
 
 // openTab subscribes a new visitor, and then lets the seat's previous visitor leave.
 func openTab(seat int, due time.Time) error {
-	newcomer := newTab(seat)
+	newcomer := newTab(seat, promptRetries{})
+	if seat%seatsPerWatcher == 0 {
+		newcomer.channels = append(newcomer.channels, clockChannel)
+	}
 	ledger.expect(hooksOfArrival, newcomer.id, due)
 	go newcomer.stayConnected()
 	if !newcomer.awaitSubscriptions(patience) {
@@ -125,11 +115,16 @@ func openTab(seat int, due time.Time) error {
 	return nil
 }
 
-func publishEvent(seat int, due time.Time) {
-	channel := privatePrefix + tabs[seat].Load().id
+// channelOfEvent chooses between the private channel of a user and the room of a seat.
+func channelOfEvent(user string, seat int) string {
 	if rand.Float64() < shareOfRoomEvents {
-		channel = roomOf(seat)
+		return roomOf(seat)
 	}
+	return privatePrefix + user
+}
+
+func publishEvent(seat int, due time.Time) {
+	channel := channelOfEvent(tabs[seat].Load().id, seat)
 	event := audit.announce(channel, due)
 	request := dialect.publishRequest(channel, payload{Number: event.number, Text: padding}, fmt.Sprint(event.number))
 	failures, isAcknowledged := attemptUntil(due.Add(patience), request)

@@ -8,15 +8,13 @@
 // All arrivals are random, and wait for no reply. A delay counts from when its cause was due.
 //
 // With -clients, the visitors reconnect and every delivery is checked. drill.go lists the commands of that mode.
+// With -role as well, the program plays a crowd (crowd.go) or the backends of a crowd (probes.go).
 package main
 
 import (
-	"bufio"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/json"
 	"flag"
-	"fmt"
 	"log"
 	"math/rand"
 	"os"
@@ -44,6 +42,7 @@ var (
 	seatCount = flag.Int("visitors", 1000, "at a time")
 	hookPort  = flag.Int("hooks", 0, "the port at which webhooks come")
 	clients   = flag.String("clients", "", "for a failure drill: pusher, riverbus, sockudo or centrifugo")
+	role      = flag.String("role", "drill", "with -clients: drill, crowd or probes")
 	tlsConfig *tls.Config
 )
 
@@ -56,23 +55,34 @@ func main() {
 		go serveWebhooks()
 	}
 	if *clients != "" {
-		serveDrill()
+		serveRole()
 		return
 	}
 	seats = make([]atomic.Pointer[visitor], *seatCount)
-	fillSeats(takeSeat)
-	output := json.NewEncoder(os.Stdout)
-	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
+	fillSeats(arrivalsAtOnce, takeSeat)
+	serveCommands(func(matches matcher) any {
 		var views, warmup, seconds float64
-		if _, err := fmt.Sscanf(input.Text(), "run %g %g %g", &views, &warmup, &seconds); err == nil {
-			output.Encode(run(views, duration(warmup), duration(seconds)))
-		} else if _, err := fmt.Sscanf(input.Text(), "leave %g", &seconds); err == nil {
+		switch {
+		case matches("run %g %g %g", &views, &warmup, &seconds):
+			return run(views, duration(warmup), duration(seconds))
+		case matches("leave %g", &seconds):
 			emptySeats()
-			output.Encode(awaitWebhooks(duration(seconds)))
-		} else {
-			log.Fatalf("a line must be run or leave with their numbers, got %q", input.Text())
+			return awaitWebhooks(duration(seconds))
 		}
+		return nil
+	})
+}
+
+func serveRole() {
+	if dialect = protocols[*clients]; dialect == nil {
+		log.Fatalf("-clients must be pusher, riverbus, sockudo or centrifugo, got %q", *clients)
 	}
+	serve := map[string]func(){"drill": serveDrill, "crowd": serveCrowd, "probes": serveProbes}[*role]
+	if serve == nil {
+		log.Fatalf("-role must be drill, crowd or probes, got %q", *role)
+	}
+	route(*ports)
+	serve()
 }
 
 func run(views float64, warmup, measured time.Duration) map[string]summary {
@@ -108,11 +118,15 @@ func offer(rate float64, limit int, continues func(due time.Time) bool, kind str
 
 // anyServer returns the start of a URL at a random server, for the scheme http or ws.
 func anyServer(scheme string) string {
+	all := strings.Split(*ports, ",")
+	return origin(scheme, "127.0.0.1:"+all[rand.Intn(len(all))])
+}
+
+func origin(scheme, address string) string {
 	if tlsConfig != nil {
 		scheme += "s"
 	}
-	all := strings.Split(*ports, ",")
-	return scheme + "://127.0.0.1:" + all[rand.Intn(len(all))]
+	return scheme + "://" + address
 }
 
 func trusting(path string) *tls.Config {

@@ -9,6 +9,8 @@ import (
 	"net/http"
 	"strings"
 	"time"
+
+	"github.com/gorilla/websocket"
 )
 
 type pusherProtocol struct{ resumes bool }
@@ -19,6 +21,10 @@ func (pusherProtocol) path() string {
 
 func (p pusherProtocol) newClient(t *tab) protocolClient {
 	return &pusherClient{tab: t, prefix: "pusher", resumes: p.resumes, lastIDs: map[string]string{}}
+}
+
+func (pusherProtocol) libraryRetries() retryRule {
+	return &pusherRetries{}
 }
 
 func (pusherProtocol) publishRequest(channel string, data payload, idempotencyKey string) request {
@@ -67,7 +73,14 @@ func (c *pusherClient) handle(frame pusherFrame) error {
 	case "subscription_succeeded":
 		c.tab.onSubscribed(frame.Channel)
 	case "subscription_error":
-		return fmt.Errorf("a subscription failed: %s", frame.Data)
+		// pusher-js neither reconnects nor subscribes again, so a visitor of a crowd stays away.
+		if c.tab.attendance == nil {
+			return fmt.Errorf("a subscription failed: %s", frame.Data)
+		}
+	case "error":
+		if c.tab.current.greeted.IsZero() { // pusher-js treats the code of this error like a close code
+			return &websocket.CloseError{Code: dataOf[struct{ Code int }](frame).Code}
+		}
 	case "update":
 		audit.deliver(c.tab, frame.Channel, dataOf[payload](frame))
 	case "gap":

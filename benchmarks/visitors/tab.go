@@ -1,8 +1,9 @@
-// A tab is a visitor of a failure drill. It reconnects whenever its connection ends, until it leaves.
+// A tab is a visitor of a failure drill or a crowd. It reconnects whenever its connection ends, until it leaves.
 
 package main
 
 import (
+	"crypto/tls"
 	"fmt"
 	"net"
 	"sync"
@@ -12,12 +13,11 @@ import (
 	"github.com/gorilla/websocket"
 )
 
-const subscribeTimeout = 5 * time.Second // a connection whose subscriptions take longer is replaced
-
 // A protocol is what differs between the servers: their frames, their way to resume, and their HTTP API.
 type protocol interface {
 	path() string
 	newClient(t *tab) protocolClient
+	libraryRetries() retryRule
 	publishRequest(channel string, data payload, idempotencyKey string) request
 	queryRequest(room string) request
 }
@@ -43,12 +43,16 @@ type payload struct {
 }
 
 type tab struct {
-	id       string
-	seat     int
-	channels []string
-	client   protocolClient
-	watchdog watchdog
-	pongs    atomic.Int64 // answers to WebSocket pings
+	id         string
+	seat       int
+	channels   []string
+	client     protocolClient
+	retries    retryRule
+	tlsConfig  *tls.Config // with the session cache of this browser
+	attendance *attendance // only in a crowd
+	current    *connection // used only by the goroutine that runs stayConnected
+	watchdog   watchdog
+	pongs      atomic.Int64 // answers to WebSocket pings
 
 	sync.Mutex   // guards the following fields, and writes to the socket
 	socket       *websocket.Conn
@@ -57,41 +61,46 @@ type tab struct {
 	isClosed     bool
 }
 
-func newTab(seat int) *tab {
-	t := &tab{id: fmt.Sprint(lastID.Add(1)), seat: seat}
+func newTab(seat int, retries retryRule) *tab {
+	t := &tab{id: fmt.Sprint(lastID.Add(1)), seat: seat, retries: retries}
 	t.channels = channelsOf(t.id, seat)
-	if seat%seatsPerWatcher == 0 {
-		t.channels = append(t.channels, clockChannel)
-	}
 	t.client = dialect.newClient(t)
+	if tlsConfig != nil {
+		t.tlsConfig = tlsConfig.Clone()
+		t.tlsConfig.ClientSessionCache = tls.NewLRUClientSessionCache(1)
+		t.tlsConfig.CurvePreferences = []tls.CurveID{tls.X25519} // a post-quantum key would only slow the generator
+	}
 	return t
 }
 
-// stayConnected reconnects at once after an established connection, and after retryDelay if an attempt has failed.
 func (t *tab) stayConnected() {
 	for {
-		if socket := t.connect(); socket != nil {
-			t.read(socket)
-			wasSubscribed := t.disconnect()
-			if wasSubscribed {
-				continue
-			}
-		}
+		time.Sleep(t.offlineFor())
 		if t.hasClosed() {
 			return
 		}
-		time.Sleep(retryDelay)
+		t.current = &connection{began: time.Now()}
+		t.attendance.noteAttempt(t.current)
+		if socket := t.connect(); socket != nil {
+			t.current.err = t.read(socket)
+			t.disconnect()
+		}
+		t.attendance.noteEnd(t.current)
+		delay, retries := t.retries.delayAfter(t.current)
+		if !retries {
+			return
+		}
+		time.Sleep(delay)
 	}
 }
 
 func (t *tab) connect() (socket *websocket.Conn) {
-	time.Sleep(t.offlineFor())
-	if t.hasClosed() {
-		return nil
+	dialer := websocket.Dialer{HandshakeTimeout: t.retries.openTimeout(), TLSClientConfig: t.tlsConfig}
+	if t.attendance != nil {
+		dialer.NetDialContext = (&net.Dialer{LocalAddr: &net.TCPAddr{IP: t.attendance.address}}).DialContext
 	}
-	dialer := websocket.Dialer{HandshakeTimeout: attemptTimeout}
 	err := balance(func(address string) (err error) {
-		socket, _, err = dialer.Dial("ws://"+address+dialect.path(), nil)
+		socket, _, err = dialer.Dial(origin("ws", address)+dialect.path(), nil)
 		return err
 	})
 	if err != nil {
@@ -104,11 +113,15 @@ func (t *tab) connect() (socket *websocket.Conn) {
 		return nil
 	}
 	t.socket, t.confirmed = socket, map[string]bool{}
-	socket.SetReadDeadline(time.Now().Add(subscribeTimeout))
+	t.current.opened = time.Now()
+	if secured, isSecured := socket.NetConn().(*tls.Conn); isSecured {
+		t.current.isResumed = secured.ConnectionState().DidResume
+	}
+	socket.SetReadDeadline(t.retries.deadline(t.current))
 	return socket
 }
 
-func (t *tab) read(socket *websocket.Conn) {
+func (t *tab) read(socket *websocket.Conn) error {
 	defer t.watchdog.stop()
 	socket.SetPongHandler(func(string) error {
 		t.pongs.Add(1)
@@ -118,23 +131,28 @@ func (t *tab) read(socket *websocket.Conn) {
 	for t.offlineFor() <= 0 {
 		_, frame, err := socket.ReadMessage()
 		t.watchdog.reset()
-		if err != nil || t.offlineFor() > 0 || t.client.onFrame(frame) != nil {
-			return
+		if err != nil || t.offlineFor() > 0 {
+			return err
+		}
+		if err := t.client.onFrame(frame); err != nil {
+			return err
 		}
 	}
+	return nil
 }
 
 // disconnect resets the connection. During an outage, the server hears of that only when the network has returned.
-func (t *tab) disconnect() (wasSubscribed bool) {
+func (t *tab) disconnect() {
 	t.Lock()
-	socket := t.socket
-	wasSubscribed = len(t.confirmed) == len(t.channels)
+	link := t.socket.NetConn()
 	t.socket, t.confirmed = nil, nil
 	t.Unlock()
 	time.Sleep(t.offlineFor())
-	socket.NetConn().(*net.TCPConn).SetLinger(0)
-	socket.Close()
-	return wasSubscribed
+	if secured, isSecured := link.(*tls.Conn); isSecured {
+		link = secured.NetConn()
+	}
+	link.(*net.TCPConn).SetLinger(0)
+	link.Close()
 }
 
 // loseNetwork discards everything that the server sends from now on, as when a phone moves to another network.
@@ -232,6 +250,8 @@ func (t *tab) send(frame object) {
 // onConnected starts the client library's heartbeat, whose settings can depend on the server's greeting.
 func (t *tab) onConnected(beat heartbeat) {
 	socket := t.currentSocket()
+	t.current.greeted = time.Now()
+	socket.SetReadDeadline(t.retries.deadline(t.current))
 	t.watchdog.start(beat, t.send, func() { socket.SetReadDeadline(time.Now()) })
 }
 
@@ -240,7 +260,12 @@ func (t *tab) onSubscribed(channel string) {
 	t.Lock()
 	defer t.Unlock()
 	t.confirmed[channel] = true
-	if len(t.confirmed) == len(t.channels) && time.Now().After(t.offlineUntil) {
+	if len(t.confirmed) < len(t.channels) || t.current.wasSubscribed {
+		return
+	}
+	t.current.wasSubscribed = true
+	t.attendance.noteSubscribed(t.current)
+	if time.Now().After(t.offlineUntil) {
 		t.socket.SetReadDeadline(time.Time{})
 	}
 }

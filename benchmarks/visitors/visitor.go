@@ -36,11 +36,11 @@ type visitor struct {
 	writing sync.Mutex
 }
 
-func fillSeats(take func(seat int, due time.Time) error) {
+func fillSeats(atOnce int, take func(seat int, due time.Time) error) {
 	var filling sync.WaitGroup
-	for first := range arrivalsAtOnce {
+	for first := range atOnce {
 		filling.Go(func() {
-			for seat := first; seat < *seatCount; seat += arrivalsAtOnce {
+			for seat := first; seat < *seatCount; seat += atOnce {
 				if err := take(seat, time.Now()); err != nil {
 					log.Fatalf("a first visitor could not subscribe: %v", err)
 				}

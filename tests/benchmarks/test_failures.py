@@ -11,6 +11,7 @@ import urllib.request
 from contextlib import contextmanager
 from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 
 import httpx2
 import pytest
@@ -22,6 +23,8 @@ from benchmarks.results import Results
 from benchmarks.site_load import BATCHED, KEY, SECRET, app_config, visiting
 from riverbus.conformance.pusher.site import Backend
 from riverbus.messages.pusher import App
+from riverbus.runtime.provision.layout import Layout
+from riverbus.runtime.provision.proxy import haproxy_config
 from tests.kit.programs import need
 from tests.kit.waiting import until
 
@@ -36,6 +39,18 @@ as_root = pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reaso
 
 def with_generator(test):
     return pytest.mark.variation(pytest.mark.needs(PEERS / "visitors")(test))
+
+
+@contextmanager
+def serving(server):
+    with server:
+        thread = threading.Thread(target=server.serve_forever)
+        thread.start()
+        try:
+            yield server
+        finally:
+            server.shutdown()
+            thread.join()
 
 
 @contextmanager
@@ -73,14 +88,8 @@ def faulty_api(node, fault, prefix):
         def log_message(self, *_):
             pass
 
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-        thread = threading.Thread(target=server.serve_forever)
-        thread.start()
-        try:
-            yield server.server_port
-        finally:
-            server.shutdown()
-            thread.join()
+    with serving(ThreadingHTTPServer(("127.0.0.1", 0), Handler)) as server:
+        yield server.server_port
 
 
 def faults_in(counts):
@@ -219,6 +228,7 @@ async def test_a_missing_webhook_and_a_false_departure_are_counted():
 @with_generator
 @pytest.mark.parametrize("scenario", failures.SCENARIOS)
 def test_resuming_clients_survive(scenario):
+    need("haproxy")
     counts = failures.drill(failures.RESUMING, failures.SCENARIOS[scenario], visitors=100)
     assert faults_in(counts).keys() <= {"failed_publishes", "false_departures"}
 
@@ -281,10 +291,13 @@ def test_the_machines_own_packet_filter_is_never_changed(monkeypatch):
     assert commands == []
 
 
-def test_the_proxies_of_two_systems_differ_only_in_the_path_of_the_check():
-    ours, peers = (failure_proxy.config(80, [1, 2, 3], path) for path in ("/ours", "/peers"))
-    assert ours != peers == ours.replace("/ours", "/peers")
-    assert "on-marked-down shutdown-sessions" in ours
+def test_the_proxies_keep_tls_and_differ_only_in_the_path_of_the_check():
+    generated = haproxy_config(Layout().add(["127.0.0.1"] * 3))
+    ours, peers = (failure_proxy.adapted(generated, Path("/folder"), 1, 2, path) for path in ("", "/peers"))
+    assert ours != peers == re.sub(r"/ready\S*", "/peers", ours)
+    changed = {line.split()[0] for line in set(generated.splitlines()) - set(ours.splitlines())}
+    assert changed <= {"user", "group", "bind", "default-server", "server", "stats", "lua-load"}
+    assert [ours.count(word) for word in (" ssl", "verify")] == [generated.count(word) for word in (" ssl", "verify")]
 
 
 @pytest.mark.parametrize(
