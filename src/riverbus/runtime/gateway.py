@@ -74,7 +74,13 @@ class GatewayDriver(Process):
         )
         self._running = self.gateway, self.clients
         self.pusher = PusherServer(
-            self.gateway, self.turn, 0, config.http.proxies, posts_hooks=False, compresses=config.http.compression
+            self.gateway,
+            self.turn,
+            0,
+            config.http.proxies,
+            posts_hooks=False,
+            compresses=config.http.compression,
+            has_balancers=bool(config.http.proxy_protocol),
         )
         self.gateway.on_apps = self.pusher.configure
 
@@ -183,6 +189,7 @@ class GatewayDriver(Process):
     def _on_tick(self) -> None:
         if self._running is not None:
             self.take(self.gateway.on_tick)
+            self.pusher.on_tick(self.clients.switches)
             self._set_tick()
 
 

@@ -17,6 +17,7 @@ from riverbus import limits
 from riverbus._native import HttpConnection, HttpService, Intake, Request, Socket
 from riverbus.core.access.logins import host_of
 from riverbus.runtime.clients.balancers import Balancers
+from riverbus.runtime.clients.passive_checks import PortSwitch
 from riverbus.runtime.clients.ports import Port
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.descriptors import Newcomers, newcomers_max
@@ -62,6 +63,7 @@ class HttpServer:
         self.unread = Unread()
         self.tasks: set[asyncio.Task[None]] = set()  # of requests in flight
         self.intake = Intake(lambda _connections, requests, _size: serve(requests), sys.maxsize)
+        self.switches: list[PortSwitch] = []  # of the listening sockets
         self._ports: list[Port] = []
         self._is_closing_idle = False
 
@@ -80,6 +82,7 @@ class HttpServer:
         """
         listening = await listen_at_first(address, is_shared)
         bound = Address(*listening.getsockname()[:2])
+        self.switches.append(PortSwitch(listening, limits.HTTP_BACKLOG))
         self.port(certificates, balancers).listen(listening, limits.HTTP_BACKLOG)
         return bound
 
@@ -98,6 +101,8 @@ class HttpServer:
         self.service.is_draining = True
         for port in self._ports:
             port.stop_listening()
+        for switch in self.switches:
+            switch.close()
 
     def close_idle(self) -> None:
         _close_if_idle(list(self.connections))

@@ -238,7 +238,12 @@ class Node(AdminNode):
     def _open_pusher(self) -> None:
         config, http = self.config, self.config.http
         self.pusher = PusherServer(
-            self.ready_engine(), self.turn, self._sessions_max(), http.proxies, compresses=http.compression
+            self.ready_engine(),
+            self.turn,
+            self._sessions_max(),
+            http.proxies,
+            compresses=http.compression,
+            has_balancers=bool(http.proxy_protocol),
         )
         self._opened.push_async_callback(self.pusher.close)
         self.pusher.configure(config.apps)
@@ -412,6 +417,8 @@ class Node(AdminNode):
             self._sentinel.registry.poll()
         if self.workers is not None:
             self.workers.on_tick()
+        elif self.pusher is not None and self.clients is not None:
+            self.pusher.on_tick(self.clients.switches)
         if self._opening is not None:
             self.campaign(BOOTSTRAP_TERM)  # a new cluster waits for no time-out, and its first leaders stay
 

@@ -72,6 +72,15 @@ def cork(tcp: socket.socket) -> None:
     tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
 
 
+def suspend_listening(listening: socket.socket) -> bool:
+    address = listening.getsockname()
+    listening.shutdown(socket.SHUT_RD)
+    with suppress(OSError):  # the socket is still bound, unless the system chose its port
+        listening.bind(address)
+    listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)  # or another program could bind the port
+    return True
+
+
 # --- processes and the machine ----------------------------------------------------------------------------------------
 
 

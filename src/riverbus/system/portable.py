@@ -123,6 +123,14 @@ def cork(tcp: socket.socket) -> None:
     """A hint to hold partial packets back, for 200 ms at most. TCP_NOPUSH of macOS has no such bound."""
 
 
+def suspend_listening(listening: socket.socket) -> bool:
+    """Makes a listening socket refuse connections but keep its port. Returns False if the system cannot do that.
+
+    To resume, set SO_REUSEADDR and call `listen`. Raises OSError.
+    """
+    return False
+
+
 # --- processes and the machine ----------------------------------------------------------------------------------------
 
 

@@ -39,6 +39,7 @@ from riverbus.core.sessions.session import Session
 from riverbus.runtime.clients.balancers import Balancers
 from riverbus.runtime.clients.lingering import Lingering
 from riverbus.runtime.clients.output import ClientSocket
+from riverbus.runtime.clients.passive_checks import PortSwitch
 from riverbus.runtime.clients.ports import Port
 from riverbus.runtime.clients.rates import Budget, Rates
 from riverbus.runtime.clients.read_ahead import ReadAhead
@@ -491,6 +492,7 @@ class ClientServer:
         self._encoders = encoders
         self._per_host: dict[str, int] = {}
         self._ports: list[Port] = []
+        self.switches: list[PortSwitch] = []  # of the listening sockets that are behind a balancer
         self.connections: dict[ClientConnection, None] = {}
         # An ordered set of the connections whose reading is paused.
         self._read_paused: dict[ClientConnection, None] = {}
@@ -543,6 +545,8 @@ class ClientServer:
         listeners, port = await listen_at_all(address, ACCEPT_BACKLOG), self.port(certificates, balancers)
         bound = Address(*listeners[0].getsockname()[:2])
         for listening in listeners:
+            if balancers is not None:
+                self.switches.append(PortSwitch(listening, ACCEPT_BACKLOG))
             port.listen(listening, ACCEPT_BACKLOG)
         return bound
 
@@ -600,6 +604,8 @@ class ClientServer:
         """Stops accepting connections. Idempotent."""
         for port in self._ports:
             port.close()
+        for switch in self.switches:
+            switch.close()
 
     def flush(self) -> None:
         """Writes the output of every session, and resumes paused connections. This is the last step of a turn."""

@@ -34,6 +34,7 @@ from riverbus.core.pusher.service import PusherService
 from riverbus.messages import BusError
 from riverbus.messages.pusher import App
 from riverbus.messages.refusals import Cause, Reason
+from riverbus.runtime.clients.passive_checks import ProxyWatch
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.http_server import HttpServer, connection_of
 from riverbus.runtime.pusher import responses
@@ -141,12 +142,15 @@ class Port(Protocol):
     """What the requests of the Pusher port share (server.py)."""
 
     http: HttpServer
+    proxy_watch: ProxyWatch
     pusher: PusherService
     scheduler: InputScheduler
     bodies: Shares  # the bytes of large bodies whose requests have no response yet
     turn: Turn
 
     def route(self, request: Request) -> Target: ...
+
+    def screen(self, exchange: Exchange) -> None: ...
 
     def address_of(self, exchange: Exchange) -> Address: ...
 
@@ -248,6 +252,8 @@ def serve(port: Port, requests: Sequence[Request]) -> None:
             continue
         if (exchange := request.state) is None:
             exchange = request.state = Exchange(port, request, port.route(request))
+            if port.proxy_watch.is_due:
+                port.screen(exchange)
         if not exchange.is_dispatched:
             batches.setdefault(exchange.target.route, []).append(exchange)
     for route, exchanges in batches.items():

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from riverbus import limits
 from riverbus._native import Intake, Request
 from riverbus.core.access.tokens import bearer_of
-from riverbus.core.model.counters import API_CROWDED, CLIENTS_MEMORY, WEB_FULL, WEB_OVERSIZED, WEB_REFUSED
+from riverbus.core.model.counters import API_CROWDED, CLIENTS_MEMORY, NODE_UNFIT, WEB_FULL, WEB_OVERSIZED, WEB_REFUSED
 from riverbus.core.model.membership import name_of
 from riverbus.core.model.shares import Shares
 from riverbus.core.pusher import admissions, grants, listeners
@@ -32,6 +32,7 @@ from riverbus.messages.event_streams import id_bytes_max
 from riverbus.messages.pusher import App, BadRequest, Failure, failure_of
 from riverbus.messages.refusals import Cause, Reason
 from riverbus.runtime.clients.balancers import Balancers
+from riverbus.runtime.clients.passive_checks import Observation, PortSwitch, ProxyWatch, switch_ports
 from riverbus.runtime.config.added_apps import read_app
 from riverbus.runtime.config.units import Address, Network
 from riverbus.runtime.descriptors import are_short
@@ -39,7 +40,7 @@ from riverbus.runtime.http_server import HttpServer, Settings, connection_of
 from riverbus.runtime.pusher import demo, dispatch, handshake, origins, refusals
 from riverbus.runtime.pusher.api import Api
 from riverbus.runtime.pusher.connection import WebConnection, receive
-from riverbus.runtime.pusher.dispatch import GET, HEALTH_CHECK, Exchange, Route, Router, Target, one_by_one
+from riverbus.runtime.pusher.dispatch import GET, HEALTH_CHECK, Exchange, Handler, Route, Router, Target, one_by_one
 from riverbus.runtime.pusher.input_scheduler import InputScheduler
 from riverbus.runtime.pusher.jwks import JwksFetcher
 from riverbus.runtime.pusher.oversized import OversizedStarts
@@ -94,10 +95,12 @@ class PusherServer:
         *,
         posts_hooks: bool = True,
         compresses: bool = False,
+        has_balancers: bool = False,
     ) -> None:
         """Makes the server and its routes.
 
         The X-Forwarded-For headers of `proxies` are trusted. Only nodes post webhooks, and fetch providers' keys.
+        `has_balancers` means that the port expects the PROXY protocol.
         """
         self._core = core
         self._posts_hooks = posts_hooks
@@ -112,6 +115,10 @@ class PusherServer:
         self.proxies = proxies
         self._deflater = Deflater(self.loop.call_soon) if compresses else None
         self.is_about_to_drain = False
+        self._is_ending_sessions = False  # the drain has begun to disconnect browsers
+        self.proxy_watch = ProxyWatch(self.loop.time, has_balancers)
+        self.observation = Observation()  # as of the last tick
+        self._refuses_connections = False
         self.http = HttpServer(partial(dispatch.serve, self), _SETTINGS, limits.API_REQUESTS_MAX, self._on_evicted)
         self._about: dict[str, object] = {}
         self._about_until = -inf
@@ -130,6 +137,9 @@ class PusherServer:
             Route("/ready", HEALTH_CHECK, one_by_one(self._readiness)),
             Route("/accept-traffic", HEALTH_CHECK, one_by_one(self._readiness)),
         ]
+        for route in (*checks, *demos):
+            if route.methods == HEALTH_CHECK:
+                route.handle = partial(self._answer_checks, route.handle)
         self.api = Api(core, turn)
         self._router = Router([*self.api.routes, *checks, *demos, self._stream], _MISSING)
         self._streams = StreamRoutes(self, core)
@@ -189,6 +199,7 @@ class PusherServer:
         await self.http.wait_empty(answers_until - self.loop.time())
 
     async def _end_gradually(self, drain_s: float) -> None:
+        self._is_ending_sessions = self.proxy_watch.is_due = True
         remaining = list(self.pusher.sessions.values())
         slices = max(1, int(drain_s / _SLICE_S))
         size = -(-len(remaining) // slices)
@@ -245,6 +256,41 @@ class PusherServer:
         for connection in self.http.unread.add(connection_of(exchange.request)):
             self.pusher.registry.counters.drop(CLIENTS_MEMORY, connection.peer.host)
             connection.transport.abort()
+
+    # --- proxies without active health checks (clients/passive_checks.py) ---------------------------------------------
+
+    def on_tick(self, resp: Sequence[PortSwitch]) -> None:
+        """Makes the HTTP port and the Redis ports in `resp` refuse or accept connections, as the fitness requires."""
+        watch, is_unfit = self.proxy_watch, self.pusher.registry.listeners.are_unwanted
+        self.observation, watch.is_due = watch.observation, True
+        refuses = switch_ports(is_unfit, [self.observation], self.http.switches, resp)
+        if refuses and not self._refuses_connections:
+            self.http.close_idle()  # a proxy cannot retry a POST that it has sent on one of these connections
+        self._refuses_connections = refuses
+
+    def screen(self, exchange: Exchange) -> None:
+        """Closes a new request's connection without a response, if its proxy should choose another node.
+
+        A draining process does so only for browsers that it would disconnect again, and still serves other requests.
+        """
+        request, route = exchange.request, exchange.target.route
+        if route.methods == HEALTH_CHECK:
+            return
+        is_unfit = self.pusher.registry.listeners.are_unwanted
+        if not self.proxy_watch.inspect(request, is_unfit or self._is_ending_sessions):
+            return
+        if is_unfit or (self._is_ending_sessions and route in (self._websocket, self._stream)):
+            self.turn.enter()
+            self.pusher.registry.counters.drop(NODE_UNFIT, self.address_of(exchange).host)
+            reason = Cause.NO_MAJORITY() if is_unfit else Cause.NODE_STOPS()
+            refusals.note(exchange, failure_of(reason).code, reason)
+            exchange.is_dispatched = True
+            request.connection.transport.abort()
+
+    def _answer_checks(self, handle: Handler, exchanges: Sequence[Exchange]) -> None:
+        for exchange in exchanges:
+            self.proxy_watch.on_health_check(exchange.request)
+        handle(exchanges)
 
     # --- routing ------------------------------------------------------------------------------------------------------
 

@@ -17,6 +17,7 @@ from contextlib import ExitStack
 
 from riverbus import limits
 from riverbus.core.pusher.shared_limits import Pool
+from riverbus.runtime.clients.passive_checks import PortSwitch
 from riverbus.runtime.workers.control import Control, Deal, Message, News, Report
 
 DEALT_MAX = 64  # sockets on their way to a worker: a few turns' worth. Others wait in the listener's backlog
@@ -144,8 +145,9 @@ class Dealer:
     live view of the workers.
     """
 
-    def __init__(self, listening: socket.socket, is_http: bool, children: Collection[Child]) -> None:
+    def __init__(self, listening: socket.socket, backlog: int, is_http: bool, children: Collection[Child]) -> None:
         self.is_http = is_http
+        self.switch = PortSwitch(listening, backlog)
         self._listening = listening
         self._children = children
         self._loop = asyncio.get_running_loop()
@@ -176,7 +178,7 @@ class Dealer:
                 accepted.append(self._listening.accept()[0])
         except BlockingIOError, ConnectionAbortedError:
             pass
-        except OSError:  # no files or no memory: the next tick tries again
+        except OSError:  # no files, no memory, or `switch` refuses connections: the next tick tries again
             is_short = True
         for child in self._children:
             child.control.read()  # it has reported these clients' earlier connections by now
@@ -195,5 +197,6 @@ class Dealer:
             self._pause()
             self._is_open = False
             self._listening.close()
+            self.switch.close()
             while self._accepted:
                 self._accepted.pop().close()

@@ -18,6 +18,7 @@ import msgspec
 
 from riverbus import limits
 from riverbus.core.pusher.shared_limits import Row
+from riverbus.runtime.clients.passive_checks import Observation
 from riverbus.runtime.feeds.link import Frames, framed
 
 _READ_BYTES = 16 * limits.KIB
@@ -64,6 +65,7 @@ class Report(_Message):
     connections: int
     rows: list[Row]
     shortage: str = ""  # the warning about its clients' memory
+    observation: Observation = Observation()  # of its HTTP requests, because the node owns the ports
 
 
 Message = Configure | Deal | News | Drain | Stop | Report

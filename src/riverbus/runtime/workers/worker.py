@@ -165,11 +165,14 @@ class Worker(GatewayDriver):
             or connections > last.connections
             or self._quiet_ticks >= (1 if connections < last.connections else BEAT_TICKS)
             or is_ready != last.is_ready
+            or self.pusher.observation != last.observation
             or self._is_drained != last.is_drained
         )
         if is_due and not self._control.has_backlog:
             rows, shortage = self._tally.news.take(), self.gateway.registry.client_memory.shortage(self.gateway.time())
-            self._reported = Report(is_ready, self._is_drained, self._taken, connections, rows, shortage or "")
+            self._reported = Report(
+                is_ready, self._is_drained, self._taken, connections, rows, shortage or "", self.pusher.observation
+            )
             self._quiet_ticks = 0
             self._control.send(self._reported)
 

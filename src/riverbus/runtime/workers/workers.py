@@ -15,9 +15,11 @@ from functools import partial
 import structlog
 
 import riverbus
+from riverbus import limits
 from riverbus.core.engine import Engine
 from riverbus.core.pusher.shared_limits import Pool, Tally
 from riverbus.runtime.clients.drain import NOTICE_S
+from riverbus.runtime.clients.passive_checks import switch_ports
 from riverbus.runtime.clients.server import ACCEPT_BACKLOG
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.machine import client_memory_of
@@ -67,6 +69,7 @@ class Workers:
         self._changed = asyncio.Event()
         self._is_ending = False  # no worker is started any more
         self._is_aborted = False
+        self._has_resp_balancers = bool(config.resp.proxy_protocol)
         self.configure(config)
 
     def configure(self, config: Config) -> None:
@@ -92,11 +95,12 @@ class Workers:
     async def listen(self, address: Address) -> None:
         """Opens the port for Redis clients. Raises OSError."""
         for listening in await listen_at_all(address, ACCEPT_BACKLOG):
-            self._dealers.append(Dealer(listening, False, self._children.values()))
+            self._dealers.append(Dealer(listening, ACCEPT_BACKLOG, False, self._children.values()))
 
     async def listen_for_http(self, address: Address, is_shared: bool) -> None:
         """Opens the port for web clients and backends, whose connections go to the workers. Raises OSError."""
-        self._dealers.append(Dealer(await listen_at_first(address, is_shared), True, self._children.values()))
+        listening = await listen_at_first(address, is_shared)
+        self._dealers.append(Dealer(listening, limits.HTTP_BACKLOG, True, self._children.values()))
 
     def unready(self) -> list[str]:
         return [] if any(child.is_serving for child in self._children.values()) else ["no worker is accepting clients"]
@@ -183,6 +187,12 @@ class Workers:
             child.on_tick()
             if child.report.shortage:
                 warnings.setdefault(_MEMORY, f"at worker {child.number}, {child.report.shortage}")
+        switch_ports(
+            self._engine.registry.listeners.are_unwanted,
+            [child.report.observation for child in self._children.values()],
+            [dealer.switch for dealer in self._dealers if dealer.is_http],
+            [dealer.switch for dealer in self._dealers if not dealer.is_http and self._has_resp_balancers],
+        )
         self._on_report()
 
     # --- the end ------------------------------------------------------------------------------------------------------
