@@ -416,7 +416,7 @@ class ClientConnection(ClientSocket):
 
     def _drop_waiting_commands(self) -> None:
         if self.session is not None and not self.session.is_closing:
-            self.session.close_when_answered()
+            self.session.close_when_answered(None)
 
     def close(self) -> None:
         if self._is_lost:
