@@ -8,7 +8,7 @@ each setting.
 from __future__ import annotations
 
 import tomllib
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
@@ -18,7 +18,7 @@ from typing import cast
 
 import tomli_w
 
-from benchmarks.failure_proxy import Proxy, haproxy
+from benchmarks.failure_proxy import PeerCheck, Proxy, haproxy
 from benchmarks.failure_setup import RIVERBUS, Setup, generated_setup
 from benchmarks.harness import child, find_program, free_ports, scratch_directory, wait_until
 from benchmarks.load import Interactive
@@ -75,7 +75,7 @@ class Deployment:
     upstream: Sequence[Cluster]  # the Redis primary, or the nodes behind Riverbus's edges
     setup: Setup
     proxy: Proxy
-    ready_path: str
+    is_ready: Callable[[Cluster], bool]
     _stack: ExitStack
 
     @property
@@ -107,8 +107,11 @@ class Deployment:
         for server, new in zip(servers, started, strict=True):
             self.servers[self.servers.index(server)] = replace(server, pid=new.pid, process=new)
         for server, new in zip(servers, started, strict=True):
-            is_ready = partial(is_healthy, server.pages, self.ready_path, self.setup.ca)
-            wait_until(is_ready, "a restarted server", new, log)
+            wait_until(partial(self.is_ready, server), "a restarted server", new, log)
+
+
+def _answers_with_tls(setup: Setup, path: str, server: Cluster) -> bool:
+    return is_healthy(server.pages, path, setup.ca)
 
 
 def _started(stack: ExitStack, command: Sequence[str], log: Path) -> Popen[bytes]:
@@ -134,7 +137,8 @@ def riverbus(hook_port: int, edges: int = 0) -> Iterator[Deployment]:
         nodes = _run_members(stack, setup, "serve", setup.nodes)
         settled_leader(nodes[0].admin, setup.ca, setup.credential("admin-token"))
         servers, upstream = (_run_members(stack, setup, "edge", setup.edges), nodes) if edges else (nodes, [])
-        yield Deployment(servers, upstream, setup, stack.enter_context(haproxy(setup)), _RIVERBUS_READY_PATH, stack)
+        is_ready = partial(_answers_with_tls, setup, _RIVERBUS_READY_PATH)
+        yield Deployment(servers, upstream, setup, stack.enter_context(haproxy(setup)), is_ready, stack)
 
 
 def _run_members(stack: ExitStack, setup: Setup, command: str, members: Sequence[Member]) -> list[Cluster]:
@@ -145,15 +149,9 @@ def _run_members(stack: ExitStack, setup: Setup, command: str, members: Sequence
         resp, admin, http = (member.ports[section] for section in ("resp", "admin", "http"))
         servers.append(Cluster("resp", resp, [], process.pid, admin, http, process=process))
     for server, log in zip(servers, logs, strict=True):
-        is_ready = partial(is_healthy, server.pages, _RIVERBUS_READY_PATH, setup.ca)
+        is_ready = partial(_answers_with_tls, setup, _RIVERBUS_READY_PATH, server)
         wait_until(is_ready, f"riverbus {command}", process_of(server), log)
     return servers
-
-
-@contextmanager
-def _peer_behind_proxy(setup: Setup, servers: list[Cluster], primary: Cluster, ready_path: str) -> Iterator[Deployment]:
-    with haproxy(setup, ready_path) as proxy, ExitStack() as stack:
-        yield Deployment(servers, [primary], setup, proxy, ready_path, stack)
 
 
 @contextmanager
@@ -167,9 +165,11 @@ def sockudo(hook_port: int, *variables: str, detects_silence: bool = False) -> I
             variables += _SOCKUDO_ALERT_VARIABLES
         with (
             sockudo_cluster(hook_port, [*_SOCKUDO_RECOVERY, *variables], settings, setup.listeners) as servers,
-            _peer_behind_proxy(setup, servers, primary, SOCKUDO_READY_PATH) as deployment,
+            haproxy(setup, PeerCheck(SOCKUDO_READY_PATH, {})) as proxy,
+            ExitStack() as stack,
         ):
-            yield deployment
+            is_ready = partial(_answers_with_tls, setup, SOCKUDO_READY_PATH)
+            yield Deployment(servers, [primary], setup, proxy, is_ready, stack)
 
 
 @contextmanager
@@ -195,7 +195,9 @@ def centrifugo_with_recovery(_hook_port: int, detects_silence: bool = False) -> 
         redis = _CENTRIFUGO_ALERT_REDIS if detects_silence else {}
         start = partial(centrifugo, url, channels, client=client, redis=redis)
         servers = [stack.enter_context(start(listener=listener)) for listener in setup.listeners]
-        yield stack.enter_context(_peer_behind_proxy(setup, servers, primary, "/health"))
+        check = PeerCheck("/health", {server.pages: server.admin for server in servers})
+        proxy = stack.enter_context(haproxy(setup, check))
+        yield Deployment(servers, [primary], setup, proxy, lambda server: is_healthy(server.admin), stack)
 
 
 @contextmanager

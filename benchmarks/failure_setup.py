@@ -44,7 +44,8 @@ class Setup:
 
     def listener_of(self, member: Member) -> TlsListener:
         stem = self.directory / member.folder / member.kind
-        return TlsListener(member.ports["http"], stem.with_suffix(".pem"), stem.with_suffix(".key"), self.ca)
+        port, internal_port = member.ports["http"], member.ports["admin"]
+        return TlsListener(port, internal_port, stem.with_suffix(".pem"), stem.with_suffix(".key"), self.ca)
 
     @property
     def listeners(self) -> list[TlsListener]:

@@ -90,6 +90,7 @@ class TlsListener:
     """The port at which a server accepts HTTPS, and the server's PEM files."""
 
     port: int
+    internal_port: int  # for health checks without TLS, if the server can separate them
     certificate: Path
     key: Path
     ca: Path
@@ -508,13 +509,17 @@ def centrifugo(
     program = find_program("centrifugo", "make peers")
     with scratch_directory() as directory:
         log, config = directory / "log", directory / "config.json"
-        port, ca = (listener.port, listener.ca) if listener else (free_ports(1), None)
-        tls = {"enabled": True, "cert_pem": str(listener.certificate), "key_pem": str(listener.key)} if listener else {}
+        port = health_port = listener.port if listener else free_ports(1)
+        server: dict[str, object] = {"address": "127.0.0.1", "port": str(port)}
+        if listener:
+            health_port = listener.internal_port
+            tls = {"enabled": True, "cert_pem": str(listener.certificate), "key_pem": str(listener.key)}
+            server |= {"tls": tls, "tls_external": True, "internal_port": str(health_port)}
         engine = {"type": "redis", "redis": {"address": redis_url, **(redis or {})}}
         settings = {
-            "http_server": {"address": "127.0.0.1", "port": str(port), "tls": tls},
+            "http_server": server,
             "client": {"insecure": True, "allowed_origins": ["*"], **(client or {})},
-            "http_api": {"insecure": True},
+            "http_api": {"insecure": True, "external": listener is not None},
             "health": {"enabled": True},
             "engine": engine if redis_url else {"type": "memory"},
             "channel": channels or {},
@@ -523,8 +528,8 @@ def centrifugo(
         }
         config.write_text(json.dumps(settings))
         with child([program, "--config", str(config)], log) as process:
-            wait_until(lambda: is_healthy(port, ca=ca), "centrifugo", process, log)
-            yield Cluster("centrifugo", port, [], process.pid, pages=port, process=process)
+            wait_until(lambda: is_healthy(health_port), "centrifugo", process, log)
+            yield Cluster("centrifugo", port, [], process.pid, health_port, pages=port, process=process)
 
 
 def centrifugo_with_history(engine: Cluster) -> contextlib.AbstractContextManager[Cluster]:

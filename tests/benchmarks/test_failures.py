@@ -34,6 +34,7 @@ PLANTED = 3
 # Atomic, because a visitor who subscribed between two copies would see the event in another order than the others.
 PUBLISH_COPIES = "for _ = 1, tonumber(ARGV[3]) do redis.call('PUBLISH', ARGV[1], ARGV[2]) end return 1"
 LATE_S = 5  # shortens the tests that lose events
+GENERATED_PROXY = haproxy_config(Layout().add(["127.0.0.1"] * 3))
 as_root = pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="needs a network namespace")
 
 
@@ -291,13 +292,24 @@ def test_the_machines_own_packet_filter_is_never_changed(monkeypatch):
     assert commands == []
 
 
-def test_the_proxies_keep_tls_and_differ_only_in_the_path_of_the_check():
-    generated = haproxy_config(Layout().add(["127.0.0.1"] * 3))
-    ours, peers = (failure_proxy.adapted(generated, Path("/folder"), 1, 2, path) for path in ("", "/peers"))
-    assert ours != peers == re.sub(r"/ready\S*", "/peers", ours)
-    changed = {line.split()[0] for line in set(generated.splitlines()) - set(ours.splitlines())}
-    assert changed <= {"user", "group", "bind", "default-server", "server", "stats", "lua-load"}
-    assert [ours.count(word) for word in (" ssl", "verify")] == [generated.count(word) for word in (" ssl", "verify")]
+def proxy_config(check=None):
+    return failure_proxy.adapted(GENERATED_PROXY, Path("/folder"), 1, 2, check)
+
+
+def test_the_proxy_differs_from_the_generated_one_only_in_its_user_ports_and_paths():
+    restored = proxy_config().replace("/folder", "/etc/ssl/riverbus")
+    changed = {line.split()[0] for line in set(GENERATED_PROXY.splitlines()) ^ set(restored.splitlines())}
+    assert changed == {"user", "group", "bind"}
+
+
+@pytest.mark.parametrize("plain_ports", [{}, {6001: 7001, 6002: 7002, 6003: 7003}])
+def test_the_proxies_of_two_systems_differ_only_in_the_health_check(plain_ports):
+    ours, peers = proxy_config(), proxy_config(failure_proxy.PeerCheck("/peers", plain_ports))
+    check = re.compile(r" (/ready\S*|/peers|port \d+|(no-)?check-ssl)")
+    assert check.sub("", ours) == check.sub("", peers)
+    assert "/ready" not in peers
+    assert all(f":{port} port {plain}\n" in peers for port, plain in plain_ports.items())
+    assert plain_ports or "no-check-ssl" not in peers
 
 
 @pytest.mark.parametrize(
