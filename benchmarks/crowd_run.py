@@ -8,6 +8,7 @@ import threading
 import time
 from bisect import bisect
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 
@@ -58,7 +59,7 @@ class Run:
             absences = [Absence(**fields) for fields in self.crowd.do("report")["absences"]]
             publishes = [Publish(**fields) for fields in self.probes.do("report")["publishes"]]
             ended = time.time()
-            lost = sum(not _answers(link, b"PING", until=b"pong") for link in healthy_subscribers)
+            lost = sum(not _is_connected(link) for link in healthy_subscribers)
         episode = Episode(failed, available, ended, displaced, absences, publishes, lost)
         self.episodes.append(episode.figures() | meter.between(*episode.return_period))
 
@@ -126,6 +127,12 @@ def _redis_subscribers(deployment: Deployment) -> Iterator[dict[str, socket.sock
             ):
                 raise BenchmarkError("a Redis client could not subscribe before the failure")
         yield links
+
+
+def _is_connected(subscriber: socket.socket) -> bool:
+    """Uses a new thread, because a broken pipe stays in OpenSSL's error queue and fails the thread's other sockets."""
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(_answers, subscriber, b"PING", until=b"pong").result()
 
 
 def _answers(link: socket.socket, *command: bytes, until: bytes) -> bool:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import signal
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from dataclasses import replace
 from functools import partial
 
@@ -37,7 +38,7 @@ SCENARIOS = {
     "dropped-server": _unreachable("A server's packets are dropped", follower),
     "dropped-orderer": _unreachable("The leader's or Redis primary's packets are dropped", orderer),
 }
-_PEERS = {
+_PEERS: dict[str, Callable[..., AbstractContextManager[failure_servers.Deployment]]] = {
     "centrifugo": failure_servers.centrifugo_with_recovery,
     "sockudo": failure_servers.sockudo,
     "sockudo-postgres": failure_servers.sockudo_with_history,
