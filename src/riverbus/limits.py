@@ -472,8 +472,10 @@ ADDRESSES_MAX = 16_384  # failed logins and connections are counted for so many;
 FAILED_LOGINS_MAX = 100  # for one user and address within FAILED_LOGINS_S; generous to programs, hopeless for guessing
 FAILED_LOGINS_S = 60.0
 PASSWORD_CHECKS_MAX = 32  # slow (scrypt) checks at once: some 16 MiB and 50 ms each, on one thread
-TLS_HANDSHAKES_MAX = 1024  # connections in their TLS handshake; for one more the oldest is closed
-TLS_HANDSHAKE_S = 10.0
+TLS_HANDSHAKES_MAX = 1024  # TLS handshakes that wait for their client; for one more the oldest is closed
+TLS_HANDSHAKE_S = 10.0  # for each step of the client. Time in the port's queue does not count
+TLS_STALLED_S = 2.0  # a client that has not finished its handshake after this time no longer holds up the queue
+TLS_QUEUE_MAX = 16_384  # hellos that wait for a port's answer: some seconds of work, and about 3 KiB each
 PROXY_HEADERS_MAX = 1024  # a port's connections that wait for a balancer's header; for one more the oldest is closed
 PROXY_HEADER_S = 10.0  # as for a login, because a balancer may hold the header back until its client sends
 PROXY_HEADER_BYTES_MAX = 4 * KIB  # it should fit one segment of 536 bytes; the rest is room for unusual TLVs
@@ -719,7 +721,7 @@ HISTORY_PAGE_BYTES = 512 * KIB  # of its messages as stored: 50 events of the de
 WEB_TURN_S = 0.004  # a turn works so long on web clients' input; the rest waits, so that others are heard
 WEB_TURN_SHARE = 0.5  # in long turns, connected clients may take this part of the time that all other work has taken
 WEB_TURN_STRETCH_MAX = 8  # but at most so many times WEB_TURN_S: a stall must not cause another
-WEB_NEWCOMER_WAIT_S = 10  # a new web client waits so long at a busy process: pusher-js gives up by itself after 15 s
+WEB_NEWCOMER_WAIT_S = 45  # a new web client waits so long at a busy process: a refusal wastes its TLS handshake
 WEB_NEWCOMERS_MAX = 7168  # so many wait at once. The rest of API_REQUESTS_MAX is left for backends
 WEB_PIECE_BYTES = KIB  # heard at once: 8 subscriptions with history take some milliseconds
 WEB_EXTENSIONS_BYTES_MAX = KIB  # longer offers of WebSocket extensions are declined unread: browsers' are below 100
@@ -727,8 +729,7 @@ DEFLATE_BYTES_MIN = 256  # a shorter message would shrink by less than the heade
 DEFLATE_BYTES_PER_TURN = 256 * KIB  # 2 ms for long messages, 15 ms for the shortest; further ones go uncompressed
 DEFLATE_RECENT_BYTES = 4 * MIB  # messages that are kept with their compressed frames, for clients that read history
 DEFLATE_FINAL_BLOCKS_MAX = 32  # in a client's compressed message: each costs a new inflater, and a copy of its window
-HTTP_ACCEPTS = 16  # new connections in one turn
-HTTP_ACCEPTS_SEALED = 4  # the same over TLS, where a handshake takes a millisecond
+HTTP_ACCEPTS = 128  # new connections in one turn: many, because a health check may be behind them in the backlog
 HTTP_BACKLOG = 4096  # so many connections wait in the system meanwhile, if it lets them
 API_REQUESTS_MAX = 8192  # connections that speak HTTP: web clients that all come at once begin so. 6 KiB each
 API_BODIES_BYTES_MAX = 64 * MIB  # the bodies of all requests that a node works on; for more it answers 503
@@ -827,6 +828,7 @@ assert COMEBACK_TICKS >= 2 * 2 * ELECTION_TICKS, "others need two election timeo
 assert TICK_S < COMMAND_DEADLINE_S < 1.0 - TICK_S, "a deadline is noticed a tick late, and the reply has to travel"
 assert PEER_RECONNECT_MAX_S < RELINK_S < FAILOVER_WAIT_S
 assert PEER_UNHEARD_S < PEER_SILENCE_S
+assert WEB_NEWCOMER_WAIT_S < PROXY_PATIENCE_S, "or a proxy would answer with an error that stops an EventSource"
 assert WEB_NEWCOMERS_MAX < API_REQUESTS_MAX, "or waiting web clients would evict the connections of backends"
 assert 2 * TICK_S <= UNDER_WAY_S < COMMAND_DEADLINE_S / 3, "the pace is measured by ticks, and may fall to a third"
 assert TICK_S * ELECTION_TICKS >= 10 * TICK_S * HEARTBEAT_TICKS

@@ -90,10 +90,15 @@ impl Socket {
         Ok(())
     }
 
-    fn start_tls(&mut self, config: &TlsConfig) -> PyResult<()> {
+    fn start_tls(slf: &Bound<'_, Self>, config: &TlsConfig, received: &[u8]) -> PyResult<()> {
         let tls = Tls::new(config).map_err(|Failure(_, reason)| PyOSError::new_err(reason))?;
-        self.stream.tls = Some(Box::new(tls));
-        Ok(())
+        Self::decrypt(slf, Box::new(tls), received)?; // no data can precede the server's answer to the hello
+        Self::settle(slf)
+    }
+
+    #[getter]
+    fn is_hung_up(&self) -> bool {
+        self.stream.is_hung_up
     }
 
     #[getter]
@@ -452,7 +457,7 @@ impl Socket {
         Self::deliver(slf, data, pass)
     }
 
-    /// The protocol may start TLS or name its successor, and that holds for what is left of `data`.
+    /// The protocol may name its successor, which receives what is left of `data`.
     fn read_header(slf: &Bound<'_, Self>, mut reader: Box<HeaderReader>, data: &mut &[u8]) -> PyResult<()> {
         let py = slf.py();
         match reader.read(data) {

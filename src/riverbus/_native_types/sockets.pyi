@@ -49,12 +49,18 @@ class Socket:
         """Call it before the next poll: the input begins with a header of the PROXY protocol.
 
         The protocol gets `on_header(source)` with a host and a port or with None, or `on_missing_header()`, or
-        `on_invalid_header(reason)`. It may call `start_tls` or `set_protocol` then, for the rest of the input.
+        `on_invalid_header(reason)`. It may call `set_protocol` then, for the rest of the input.
         """
     def set_peer(self, host: str, port: int) -> None:
         """Replaces the address that `getpeername` returns. Raises ValueError unless `host` is an IP address."""
-    def start_tls(self, config: TlsConfig) -> None:
-        """Call it before the next poll, and write nothing until the protocol gets `on_handshake()`."""
+    def start_tls(self, config: TlsConfig, received: bytes) -> None:
+        """Begins the handshake with all bytes that were `received` so far, and answers the client's hello at once.
+
+        Write nothing until the protocol gets `on_handshake()`.
+        """
+    @property
+    def is_hung_up(self) -> bool:
+        """True if the client has closed its side, even if some of its input has not been read yet."""
     @property
     def tls_failure(self) -> tuple[str, str] | None:
         """Why TLS has ended the connection: "plain", "proxied", "anonymous", "refused" or "other", and details."""

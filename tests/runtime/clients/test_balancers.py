@@ -17,7 +17,7 @@ from structlog.testing import capture_logs
 
 from riverbus import limits
 from riverbus.runtime.clients.balancers import Balancers, _Header, client_of
-from riverbus.runtime.clients.ports import _Handshake
+from riverbus.runtime.clients.handshakes import _Handshake
 from riverbus.runtime.config.config import Config, ConfigError, client_exposures, load
 from riverbus.runtime.config.units import Address, as_reached
 from riverbus.runtime.config.users import ClientTls

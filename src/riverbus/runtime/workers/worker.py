@@ -83,7 +83,7 @@ class Worker(GatewayDriver):
         self.attach(link)
         await self.started
         sealed, http_sealed = self.certificates.get("tls"), self.certificates.get("http.tls")
-        self._control.reads_max = limits.HTTP_ACCEPTS_SEALED if sealed or http_sealed else limits.HTTP_ACCEPTS
+        self._control.reads_max = limits.HTTP_ACCEPTS
         collector.fit_allocator(self.config)
         collector.settle()
         self._ports = {
