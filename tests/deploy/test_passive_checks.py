@@ -254,7 +254,8 @@ async def test_a_tcp_balancer_without_checks_avoids_the_node_on_both_ports(tmp_p
 
 
 async def test_the_manuals_proxies_keep_event_sources_retrying_while_no_node_has_a_quorum(tmp_path):
-    caddy = HTTP_SAMPLES["caddy"].edited("health_uri", "buffer_requests\n# health_uri").edited("health_", "# health_")
+    passive = "fail_duration 1s\nbuffer_requests\nhealth_uri"
+    caddy = HTTP_SAMPLES["caddy"].edited("health_uri", passive).edited("health_", "# health_")
     async with (
         running_site(tmp_path) as site,
         http_proxy(HTTP_SAMPLES["nginx"], tmp_path / "nginx", site.ports) as nginx,
@@ -273,13 +274,14 @@ async def test_the_manuals_proxies_keep_event_sources_retrying_while_no_node_has
                         response = await client.get(f"/sse/{APP.key}/news", headers=EVENT_SOURCE)
                     assert (response.status_code, response.headers["content-type"]) == (200, "text/event-stream")
         await until(lambda: all(map(is_listening, site.ports)), "all nodes listen again")
-        async with client_of(nginx.url) as client:
+        for proxy in (nginx, caddy):
+            async with client_of(proxy.url) as client:
 
-            async def is_published():
-                return (await publish(client)).status_code == 200
+                async def is_published():
+                    return (await publish(client)).status_code == 200
 
-            await until(is_published, "nginx tries the nodes again")
-        await check_every_kind_of_client(caddy, 0)
+                await until(is_published, "the proxy tries the nodes again")
+            await check_every_kind_of_client(proxy, 3)
 
 
 async def test_an_edge_without_an_upstream_node_refuses_connections(tmp_path):
