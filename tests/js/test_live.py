@@ -38,7 +38,7 @@ def test_a_gap_that_no_handler_receives_is_thrown(tmp_path):
 
 @pytest.mark.needs(MODULES / "pusher-js")
 def test_only_silent_nodes_are_left_in_virtual_time(tmp_path):
-    assert "# pass 36\n" in run(make_project(tmp_path), *NODE, "silence_in_virtual_time.mjs")
+    assert "# pass 55\n" in run(make_project(tmp_path), *NODE, "silence_in_virtual_time.mjs")
 
 
 @pytest.mark.needs(MODULES / "pusher-js")

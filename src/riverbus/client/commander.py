@@ -40,6 +40,11 @@ class Retry(Enum):
     ONCE = 2  # after any failure: the bus recognises it. At the deadline the outcome may be unknown
 
 
+def randomized(pause_s: float) -> float:
+    """Returns between half and all of a pause, so that clients that failed together do not retry together."""
+    return pause_s * random.uniform(0.5, 1.0)
+
+
 class Backoff:
     """Waits between two tries. They double up to a maximum, with a random part so that clients spread."""
 
@@ -48,7 +53,7 @@ class Backoff:
 
     async def wait(self) -> None:
         wait_s, self._next_s = self._next_s, min(self._next_s * 2, CLIENT_BACKOFF_MAX_S)
-        await asyncio.sleep(wait_s * random.uniform(0.5, 1.0))
+        await asyncio.sleep(randomized(wait_s))
 
     def reset(self) -> None:
         self._next_s = CLIENT_BACKOFF_MIN_S

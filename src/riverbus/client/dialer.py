@@ -30,6 +30,7 @@ from riverbus.client.values import ConnectionLost, Ended, Refused
 
 CONNECT_TIMEOUT_S = 2.0  # for one node: a machine that is switched off never answers
 TLS_TIMEOUT_S = 1.5  # for the TLS handshake: a port without TLS may wait for more input
+_PATIENCE_MAX = 4  # the timeouts grow up to this factor while nodes accept connections but do not answer in time
 # These refusals of a handshake say nothing about the credentials: another node, or a later try, may succeed.
 _CROWDED = ("max number of clients", "too many passwords are being checked")
 _NAME_MISMATCHES = (62, 64)  # OpenSSL's codes for a certificate of another host name, or of another IP address
@@ -55,6 +56,9 @@ class SocketDialer:
     The kernel of a frozen node still accepts connections, so every attempt there would take CONNECT_TIMEOUT_S. The
     dialer therefore skips a host once after it has fallen silent. If a name has several addresses, those that have not
     answered are tried last.
+
+    If every host accepts the connection without answering in time, the nodes are probably busy with a crowd of clients.
+    Starting over would put this client at the end of the queue again, so each such round doubles the timeouts.
     """
 
     def __init__(self, address: Address, *, waits: bool = True) -> None:
@@ -67,6 +71,7 @@ class SocketDialer:
         self._waits = waits
         self._has_connected = False
         self._refusals: dict[str, str] = {}  # why each node has refused the first connection
+        self._unanswered = 0  # consecutive attempts that were accepted, and then timed out
         self._silent_host: tuple[str, int] | None = None
         self._suspects: dict[tuple[str, int], list[str]] = {}  # each host's unanswering addresses, the latest last
 
@@ -82,19 +87,23 @@ class SocketDialer:
         self._next = (self._next + 1) % len(self._address.hosts)
         connection = Connection(self._address.reply_timeout, on_push, f"{host}:{port}")
         try:
-            async with _timeout_in_halves(CONNECT_TIMEOUT_S):
+            async with _timeout_in_halves(CONNECT_TIMEOUT_S * self._patience):
                 resolved = await self._connect(connection, host, port)
                 name = self._address.client_name or program_name()
+                connection.reply_timeout *= self._patience
                 await connection.call(handshake(self._address.user, self._address.password, name))
+                connection.reply_timeout = self._address.reply_timeout
         except ConnectionLost as lost:
             raise self._refused(connection, f"{lost}{self._doubt}", HandshakeFailed) from None
         except TimeoutError:
+            self._unanswered = self._unanswered + 1 if connection.is_usable else 0
             connection.close("no answer to the handshake")
             raise self._refused(connection, f"no answer to the handshake{self._doubt}") from None
         except ssl.SSLCertVerificationError as error:
             connection.close("the certificate was refused")
             raise self._refused(connection, _distrust(error), HandshakeFailed) from error
         except (ssl.SSLError, ConnectionAbortedError, ConnectionResetError) as error:
+            self._unanswered += isinstance(error, ConnectionAbortedError)  # the timeout of the TLS handshake
             connection.close("the handshake failed")
             raise self._refused(connection, f"{_reason(error)}{self._doubt}", HandshakeFailed) from error
         except OSError as error:
@@ -111,6 +120,7 @@ class SocketDialer:
         with suppress(ValueError):  # a concurrent attempt may have removed it
             self._suspects[host, port].remove(resolved)
         connection.on_silent = partial(self._on_silent, host, port, resolved)
+        self._unanswered = 0
         self._waits = True
         self._has_connected = True
         connection.mention(b"CLIENT", b"SETINFO", b"LIB-NAME", b"riverbus")  # for CLIENT LIST
@@ -118,6 +128,12 @@ class SocketDialer:
         if on_push is None:  # a subscription loses nothing when its connection ends
             connection.mention(b"CLIENT", b"MAINT_NOTIFICATIONS", b"ON")  # the node says when it is about to stop
         return connection
+
+    @property
+    def _patience(self) -> int:
+        """The factor for the timeouts. A round has at least two attempts, because one host may be a load balancer."""
+        rounds = self._unanswered // max(2, len(self._address.hosts))
+        return min(1 << rounds, _PATIENCE_MAX)
 
     @property
     def _doubt(self) -> str:
@@ -168,7 +184,7 @@ class SocketDialer:
                 *(lambda: connection, resolved, port),
                 ssl=tls,
                 server_hostname=host if tls else None,
-                ssl_handshake_timeout=TLS_TIMEOUT_S if tls else None,
+                ssl_handshake_timeout=TLS_TIMEOUT_S * self._patience if tls else None,
             )
             return resolved
 

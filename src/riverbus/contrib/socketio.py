@@ -17,6 +17,7 @@ from typing import Any, cast
 from socketio.async_pubsub_manager import AsyncPubSubManager
 
 import riverbus
+from riverbus.client.commander import randomized
 from riverbus.client.items import gap_choice
 from riverbus.client.values import OnGap, logger
 from riverbus.contrib.buses import Buses
@@ -86,4 +87,4 @@ class RiverbusManager(AsyncPubSubManager):  # type: ignore[misc] # python-socket
                 return await subscription.__aenter__()
             except riverbus.Unreachable as error:
                 logger.warning("this server is not receiving messages from the other servers yet: %s", error.reason)
-                await asyncio.sleep(TRY_AGAIN_S)
+                await asyncio.sleep(randomized(TRY_AGAIN_S))

@@ -88,7 +88,9 @@ export class BatchReader {
     } catch (error) {
       this.#wasSilent = error === SILENT
       if (this.#wasSilent) aborter.abort() // the reads stay for the next request
-      if (!aborter.signal.aborted) reads.forEach((read) => this.#settle(read, undefined))
+      if (aborter.signal.aborted) return undefined
+      this.#silence.onLost()
+      reads.forEach((read) => this.#settle(read, undefined))
       return undefined
     } finally {
       this.#request = undefined

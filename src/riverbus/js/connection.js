@@ -11,7 +11,7 @@ import { EventDecoder, batchOfPage } from './batches.js'
 import { POLL_QUIET_MS, notAStream, readUrl, responseError } from './http.js'
 import { abort, isHidden, reasonOf, throwIfAborted, unlessAborted } from './platform.js'
 import { poolOf } from './pool.js'
-import { SILENT } from './resume.js'
+import { SILENT, randomized } from './resume.js'
 import { ENDED, StreamError, isResponse, sleep } from './retries.js'
 
 const STALL_MS_MAX = 30000 // for any wait, such as for a token or the pool. `source.silence` notices a silent node sooner
@@ -110,7 +110,7 @@ export class Connection {
   async #borrowOrPause() {
     if (this.#source.batchMisses >= BATCH_MISSES_MIN) this.#pool.maybeLend(this.#displace)
     if (this.#pool.hasLentTo(this.#displace)) return
-    await sleep(this.#pollPauseMs, this.#aborter.signal)
+    await sleep(randomized(this.#pollPauseMs), this.#aborter.signal)
     this.#pollPauseMs = Math.min(2 * this.#pollPauseMs, POLL_PAUSE_MS_MAX)
   }
 
@@ -195,6 +195,7 @@ export class Connection {
     return this.#wait(
       watched.catch((error) => {
         if (error === SILENT) this.#onSilence(error)
+        else if (!this.#aborter.signal.aborted) this.#source.silence.onLost()
         throw this.#aborter.signal.aborted ? reasonOf(this.#aborter.signal) : error
       })
     )

@@ -133,7 +133,9 @@ class Stream {
     }
     return new Promise((resolve) => (source.onerror = resolve)).then(() => {
       source.close()
-      if (this.source === source) this.nextFrame?.cancel()
+      if (this.source !== source) return
+      this.nextFrame?.cancel()
+      this.silence.onLost()
     })
   }
 

@@ -40,7 +40,9 @@ export function keepAuthorizing<C>(channel: C): C
 /** @internal */
 export function keepConnected(connection: object): void
 /** @internal */
-export function retryPauseMs(failures: number): number
+export function retryPauseMs(failures: number, options?: { firstMs?: number; maxMs?: number; spread?: number }): number
+/** @internal */
+export function randomized(ms: number, spread?: number): number
 /** @internal */
 export function within<T>(ms: number, ask: () => T, problem: string): Promise<Awaited<T>>
 /** @internal */
@@ -50,5 +52,6 @@ export const QUIET_MS: number
 /** @internal */
 export class SilenceDetector {
   expect(onSilent: () => void, options?: { quietMs?: number; isAnswer?: boolean }): { onArrived(): void; cancel(): void }
+  onLost(): void
   watch<T>(promise: Promise<T>, options?: { quietMs?: number; isAnswer?: boolean }): Promise<T>
 }

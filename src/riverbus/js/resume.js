@@ -23,6 +23,9 @@ const TIMER_LATE_MS = 50
 const ANSWER_MS_MIN = 1000
 const ANSWER_MS_MAX = 16000
 const QUICK_ATTEMPTS = 3 // after a silence, because a balancer may choose the silent node again
+const QUEUE_MS = 10500 // a busy node answers or refuses a newcomer within 10 s (WEB_NEWCOMER_WAIT_S in limits.py)
+const REDIRECT_PAUSE_MS = 100 // if a node asks for an immediate reconnect before it has accepted the connection
+const REFUSED_GROWTH_MAX = 4 // of the pause after refusals, which usually end with the next election
 export const SILENT = new Error('no response came in time: check the URL and the network')
 const resuming = new WeakSet() // the objects that `resumable` was called with
 const usingTokens = new WeakSet() // the same for `withToken`
@@ -42,6 +45,7 @@ function positionOf(channel) {
  * Events that a channel does not keep any more are reported: `channel.bind('pusher:gap', ({ after, until }) => …)`.
  * If nothing is bound to that event, the gap is thrown as an uncaught error.
  * A node that has been silent for about 4 s is abandoned, and the client connects again.
+ * The pauses before reconnects are randomized, so that the clients of a failed node do not return together.
  * An auth request that fails is repeated with growing pauses, unless the backend has refused it.
  * Client events are not kept at all. Works with pusher-js 4.4 and later, over WebSocket.
  *
@@ -219,7 +223,7 @@ class TokenSource {
 
   planAttempt() {
     if (this.request) return
-    this.plan(this.pauseMs * (0.75 + Math.random() / 2), Math.min(2 * this.pauseMs || 1000, PAUSE_MS_MAX))
+    this.plan(randomized(this.pauseMs), Math.min(2 * this.pauseMs || 1000, PAUSE_MS_MAX))
   }
 
   planRenewal(token) {
@@ -513,9 +517,14 @@ function isFinalRefusal(error, data) {
   return status >= 400 && status < 500 && status !== 408 && status !== 429
 }
 
-/** Returns the pause after a failure that so many others have preceded. */
-export function retryPauseMs(failures) {
-  return Math.min(1000 * 2 ** failures, PAUSE_MS_MAX) * (0.75 + Math.random() / 2)
+/** Returns the pause after a failure that so many others have preceded. It doubles from `firstMs` up to `maxMs`. */
+export function retryPauseMs(failures, { firstMs = 1000, maxMs = PAUSE_MS_MAX, spread = 0.25 } = {}) {
+  return randomized(Math.min(firstMs * 2 ** Math.min(failures, 30), maxMs), spread)
+}
+
+/** Varies a pause by up to `spread` of its length, so that clients that failed together do not retry together. */
+export function randomized(ms, spread = 0.25) {
+  return ms * (1 - spread + 2 * spread * Math.random())
 }
 
 /** Makes a connection of pusher-js leave a node that is silent or refuses it. Idempotent. */
@@ -528,42 +537,93 @@ export function keepConnected(connection) {
 }
 
 /**
- * Repeats connection attempts that fail or get no answer.
+ * Repeats connection attempts that fail or get no answer, after randomized and growing pauses.
  *
- * After a node that refuses it or is silent, pusher-js waits for 15 s. Before 8.2, it gives up when it has lost two
- * connections.
+ * Left alone, pusher-js reconnects exactly 1 s after a close, so all clients of a failed node return together. After a
+ * node that refuses it or is silent, it waits for 15 s. Before 8.2, it gives up when it has lost two connections.
  */
 function keepConnecting(connection, silence) {
+  const retryIn = connection.retryIn.bind(connection)
   let attemptMs = silence.answerMs
+  let isQuick = false
+  let attempts = 0 // since the last connection
   let beganAt
   let timer
-  const plan = () => {
+  const pauseMs = (firstMs, maxMs) => retryPauseMs(Math.max(attempts - 1, 0), { firstMs, maxMs, spread: 0.5 })
+  const restartIn = (ms) => {
     clearTimeout(timer)
-    beganAt = Date.now()
-    timer = setTimeout(again, jittered(attemptMs))
+    sockets.clear()
+    connection.clearRetryTimer() // `retryIn` would forget it, and leave it running
+    // In a browser, pusher-js would try the transport that worked last for only about 1 s, and then start over.
+    if (connection.strategy?.transports) connection.strategy.transports = {}
+    retryIn(ms)
   }
   const again = () => {
-    if (!silence.useQuickAttempt()) attemptMs = Math.min(2 * attemptMs, ANSWER_MS_MAX)
-    plan()
     connection.updateStrategy()
-    connection.clearRetryTimer() // `retryIn` would forget it, and leave it running
-    connection.retryIn(0)
+    restartIn(0)
+  }
+  const onUnanswered = () => {
+    isQuick = silence.useQuickAttempt()
+    if (!isQuick) attemptMs = Math.min(Math.max(2 * attemptMs, silence.hasHadQuickAttempts ? QUEUE_MS : 0), ANSWER_MS_MAX)
+    again()
+  }
+  const awaitAnswer = () => {
+    clearTimeout(timer)
+    beganAt = Date.now()
+    if (silence.mayBeQueued && !isQuick) attemptMs = Math.max(attemptMs, QUEUE_MS)
+    timer = setTimeout(onUnanswered, jittered(attemptMs))
+  }
+  const sockets = watchSockets(connection, {
+    onBegun: () => {
+      attempts++
+      awaitAnswer()
+    },
+    onFailed: () => {
+      clearTimeout(timer)
+      silence.onLost()
+      timer = setTimeout(again, pauseMs(ANSWER_MS_MIN, ANSWER_MS_MAX))
+    },
+  })
+  connection.retryIn = (askedMs) => {
+    const firstMs = askedMs || (attempts ? REDIRECT_PAUSE_MS : 0)
+    silence.onLost()
+    restartIn(pauseMs(firstMs, REFUSED_GROWTH_MAX * firstMs))
   }
   const watch = () => {
-    clearTimeout(timer)
     const { state } = connection
+    if (state === 'connecting' || (state === 'unavailable' && !timer)) return awaitAnswer()
+    if (state === 'unavailable') return // only a report to the page, after 10 s without a connection
+    clearTimeout(timer)
+    sockets.clear()
     if (state === 'connected') {
       if (beganAt !== undefined) silence.onAnswer(Math.min(Date.now() - beganAt, attemptMs))
       attemptMs = silence.answerMs
+      attempts = 0
+      isQuick = false
       connection.clearRetryTimer() // one that `again` has just set would close this connection
     } else if (state === 'failed') {
       again()
-    } else if (state === 'connecting' || state === 'unavailable') {
-      plan()
     }
   }
   connection.bind('state_change', watch)
   watch()
+}
+
+/**
+ * Reports when a connection attempt opens its first socket, and when its last socket closes without a connection.
+ *
+ * pusher-js reports these only to its diagnostic timeline. Returns the attempt's sockets; clear the set to ignore them.
+ */
+function watchSockets({ timeline }, { onBegun, onFailed }) {
+  const sockets = new Set()
+  const info = timeline.info.bind(timeline)
+  timeline.info = (entry) => {
+    info(entry)
+    const { cid, state } = entry
+    if (cid && state === 'connecting' && sockets.add(cid).size === 1) onBegun()
+    if (state === 'closed' && sockets.delete(cid) && !sockets.size) onFailed()
+  }
+  return sockets
 }
 
 /**
@@ -609,6 +669,7 @@ export class SilenceDetector {
     this.answerMs = ANSWER_MS_MIN // enough for a healthy node to answer a new request over this link
     this.quickAttempts = 0
     this.hasHadQuickAttempts = false // since the last answer
+    this.isAfterLoss = false // a connection was closed or refused since the last answer
     this.heardAt = undefined // of the last frame since the last alarm
   }
 
@@ -621,6 +682,7 @@ export class SilenceDetector {
    */
   expect(onSilent, { quietMs = QUIET_MS, isAnswer = false, onQuiet } = {}) {
     const { patienceMs } = this
+    const overdueMs = isAnswer && this.mayBeQueued ? Math.max(quietMs, QUEUE_MS - patienceMs) : quietMs
     const isQuick = isAnswer && this.useQuickAttempt()
     const beganAt = Date.now()
     let quietAt
@@ -642,7 +704,7 @@ export class SilenceDetector {
       onQuiet?.()
     }
     if (isQuick) awaitVerdict(jittered(this.answerMs), true)
-    else timer = setTimeout(awaitPatiently, quietMs)
+    else timer = setTimeout(awaitPatiently, overdueMs)
     return {
       cancel: () => clearTimeout(timer),
       onArrived: () => {
@@ -668,8 +730,21 @@ export class SilenceDetector {
   onAnswer(tookMs) {
     this.answerMs = Math.min(Math.max(2 * tookMs, ANSWER_MS_MIN), ANSWER_MS_MAX)
     this.quickAttempts = 0
-    this.hasHadQuickAttempts = false
+    this.hasHadQuickAttempts = this.isAfterLoss = false
     this.raisePatience(this.answerMs)
+  }
+
+  /** Notes that a connection was closed or refused. All other clients of that node are probably returning too. */
+  onLost() {
+    this.isAfterLoss = true
+  }
+
+  /**
+   * Whether an unanswered attempt is probably waiting in a busy server's queue, where starting over would lose its place.
+   * The quick attempts after a silence are the exception, because they may have reached the silent node again.
+   */
+  get mayBeQueued() {
+    return !this.quickAttempts && this.isAfterLoss
   }
 
   /** Returns whether an attempt gets only `answerMs`, and counts it. */

@@ -2,6 +2,7 @@
 
 import { concealed } from './arguments.js'
 import { throwIfAborted } from './platform.js'
+import { randomized } from './resume.js'
 
 export const RETRY_MS_DEFAULT = 120000
 const PAUSE_MS_MIN = 100
@@ -107,14 +108,14 @@ export class Retries {
     this.#refusedTokens += 1
     const tokensMax = error.status === 401 ? REFUSED_TOKENS_MAX : 2 // one new token shows whether a right was added
     if (!isRenewable || this.#refusedTokens >= tokensMax) throw new StreamError('refused', describe(error), error)
-    return this.#refusedTokens === 1 ? this.#nextPause() : REFUSED_PAUSE_MS
+    return this.#refusedTokens === 1 ? this.#nextPause() : randomized(REFUSED_PAUSE_MS)
   }
 
   #nextPause() {
     const hasLasted = performance.now() - this.#beganAt > PAUSE_MS_MAX
     const pauseMs = hasLasted ? PAUSE_MS_MIN : this.#pauseMs
     this.#pauseMs = Math.min(2 * pauseMs, this.#options.pauseMsMax ?? PAUSE_MS_MAX)
-    return pauseMs * (0.75 + Math.random() / 2)
+    return randomized(pauseMs)
   }
 }
 

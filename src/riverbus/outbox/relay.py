@@ -11,6 +11,7 @@ from typing import Self
 
 from riverbus import limits, sync
 from riverbus.client.address import parse_url
+from riverbus.client.commander import randomized
 from riverbus.client.values import Refused
 from riverbus.messages import BusError
 from riverbus.outbox.batches import Batches, Overtaken, default_name, logger
@@ -181,7 +182,7 @@ class Relay:
         is_bus_down = isinstance(error, BusError) and not isinstance(error, Refused)
         if not is_bus_down:
             self._report_problem(bus, problem)
-        self._stopping.wait(_RETRY_S)
+        self._stopping.wait(randomized(_RETRY_S))
 
     def _log_problem(self, message: str, problem: str, error: Exception | None = None) -> None:
         now = time.monotonic()

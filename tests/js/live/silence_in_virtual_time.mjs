@@ -5,6 +5,7 @@ import Pusher8 from "pusher-js";
 import Pusher4 from "pusher-js4";
 import Pusher7 from "pusher-js7";
 import { resumable } from "riverbus";
+import { SILENT, SilenceDetector } from "./node_modules/riverbus/resume.js";
 
 const KEEPALIVE_MS = 2000;
 
@@ -16,6 +17,7 @@ class World {
   sockets = [];
   roundTripMs = 20;
   sendsKeepalives = true;
+  closeCode = undefined; // new sockets are closed with this code, instead of being greeted
   #tasks = new Map();
   #ids = 0;
   #seed = 1;
@@ -63,6 +65,12 @@ class World {
     this.deliversAt = (socket, at) => (socket.number < count ? Infinity : at);
   }
 
+  /** Closes the current sockets, as the death of their node does. Returns how many sockets there have been. */
+  kill() {
+    for (const socket of this.sockets) if (!socket.isClosed) socket.end(1006);
+    return this.sockets.length;
+  }
+
   #add(at, run, isTimer) {
     const id = ++this.#ids;
     if (at < Infinity) this.#tasks.set(id, { id, at, run, isTimer });
@@ -83,8 +91,13 @@ class World {
       if (!socket.pings++ && data.keepalive && this.sendsKeepalives) this.#add(this.now + this.roundTripMs / 2, keepAlive);
       else deliver(this.roundTripMs, () => say("pusher:pong"));
     };
+    socket.end = (code) => {
+      socket.isClosed = true;
+      socket.onclose?.({ code });
+    };
     deliver(2 * this.roundTripMs, () => {
-      socket.onopen();
+      if (this.closeCode !== 1006) socket.onopen();
+      if (this.closeCode) return socket.end(this.closeCode);
       say("pusher:connection_established", { socket_id: `1.${socket.number}`, activity_timeout: 30 });
     });
     this.sockets.push(socket);
@@ -208,6 +221,51 @@ for (const [version, Pusher] of Object.entries({ 4: Pusher4, 7: Pusher7, 8: Push
       assert(Math.max(...times) - Math.min(...times) > 300);
     });
 
+    test("the clients of a dead node return at different times, and all within 1.5 s", (t) => {
+      const world = new World(t, Pusher);
+      for (let count = 0; count < 50; count++) world.open();
+      world.run(30000);
+      const [diedAt, before] = [world.now, world.kill()];
+      world.run(5000);
+      const pauses = world.sockets.slice(before).map((socket) => socket.createdAt - diedAt);
+      assert.equal(pauses.length, 50);
+      assert(Math.max(...pauses) <= 1501 && Math.max(...pauses) - Math.min(...pauses) > 700);
+    });
+
+    test("after a close, an attempt keeps its place in the queue of a busy node", (t) => {
+      const { world, pusher } = connected(t);
+      const stored = { pusherTransportNonTLS: JSON.stringify({ timestamp: world.now, transport: "ws", latency: 40 }) };
+      t.mock.method(Pusher.Runtime, "getLocalStorage", () => stored); // as in a browser
+      const before = world.kill();
+      world.deliversAt = (socket, at) => Math.max(at, socket.createdAt + 9500);
+      world.run(11500);
+      assertMoved(pusher, world);
+      assert.equal(world.sockets.length, before + 1);
+    });
+
+    test("after the quick attempts, an attempt keeps its place in the queue of a busy node", (t) => {
+      const { world, pusher } = connected(t);
+      world.deliversAt = (socket, at) => (socket.number ? Math.max(at, socket.createdAt + 9500) : Infinity);
+      world.run(20000);
+      assertMoved(pusher, world);
+      assert.equal(world.sockets.length, 6);
+    });
+
+    for (const [closeCode, attemptsMax, returnsWithinMs] of [[1006, 10, 24100], [4100, 25, 6100], [4200, 200, 700]]) {
+      test(`attempts that end with ${closeCode} are repeated soon at first, and then less often`, (t) => {
+        const { world, pusher } = connected(t);
+        world.closeCode = closeCode;
+        const before = world.kill();
+        world.run(3200);
+        assert(world.sockets.length >= before + 2);
+        world.run(57000);
+        assert(world.sockets.length <= before + attemptsMax, `${world.sockets.length - before} attempts`);
+        world.closeCode = undefined;
+        world.run(returnsWithinMs);
+        assertMoved(pusher, world);
+      });
+    }
+
     test("a client that has disconnected stays disconnected", (t) => {
       const { world, pusher } = connected(t);
       pusher.disconnect();
@@ -216,3 +274,16 @@ for (const [version, Pusher] of Object.entries({ 4: Pusher4, 7: Pusher7, 8: Push
     });
   });
 }
+
+test("a request waits for a busy node's queue only after a lost connection", async (t) => {
+  const silence = new SilenceDetector();
+  const world = new World(t, Pusher8);
+  silence.onLost();
+  const queued = silence.expect(() => assert.fail("the request was abandoned"), { isAnswer: true });
+  world.run(10000);
+  queued.cancel();
+  silence.onAnswer(40);
+  const unanswered = silence.watch(new Promise(() => {}), { isAnswer: true });
+  world.run(5000);
+  await assert.rejects(unanswered, SILENT);
+});

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from math import inf
 
 from riverbus import limits
+from riverbus.client.commander import randomized
 from riverbus.client.stream_link import StreamEnd
 from riverbus.client.values import Ended, logger
 from riverbus.client.writing.attempt import LOSSES, WritingAttempt
@@ -203,7 +204,7 @@ class BatchSender:
             batch.failing_since = min(batch.failing_since, began)
             self._on_error(batch, error)
             if not batch.is_done:
-                await asyncio.sleep(limits.CLIENT_BACKOFF_MAX_S)
+                await asyncio.sleep(randomized(limits.CLIENT_BACKOFF_MAX_S))
         except Exception as error:  # noqa: BLE001 - the program gets it at its next call
             self.fail(error)
         finally:

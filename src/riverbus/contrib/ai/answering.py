@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Literal, TypeAlias
 
+from riverbus.client.commander import randomized
 from riverbus.client.streams import StreamWriter
 from riverbus.client.values import StreamGone, StreamTaken, logger
 from riverbus.client.writing.attempt import WriterOptions
@@ -35,7 +36,7 @@ from riverbus.messages import BusError
 OnError: TypeAlias = Callable[[BaseException], object]
 OnEnd: TypeAlias = Callable[[Json, str], object]
 
-_PAUSE_S = 1.0  # between two attempts, and two tries to save
+_PAUSE_S = 1.0  # the longest pause between two attempts, and two tries to save
 _RETRY_WITHIN_S = 5.0  # readers wait so long for the next attempt: the pause, and an election
 _SAVE_TRIES = 3
 _RENEWALS_PER_TTL = 4
@@ -141,7 +142,7 @@ class Answering:
                 logger.warning("an attempt of %s failed and will be retried", self._stream.key, exc_info=True)
             if writer.attempt:  # a job that never had the answer must not take it from another
                 again = "restart"
-            await asyncio.sleep(_PAUSE_S)
+            await asyncio.sleep(randomized(_PAUSE_S))
         return None
 
     async def _attempt(self, writer: StreamWriter, *, is_last: bool) -> None:
@@ -269,7 +270,7 @@ class Answering:
                 if isinstance(error, LogGone) or not tries_left:
                     raise
                 logger.warning("saving %s failed and will be retried", self._stream.key, exc_info=True)
-            await asyncio.sleep(_PAUSE_S)
+            await asyncio.sleep(randomized(_PAUSE_S))
 
     async def _record_late_result(self) -> None:
         view = self._view.anew()

@@ -8,6 +8,7 @@ import { journalOf } from './kept.js'
 import { appendRecord, readRecord } from './records.js'
 import { saveWithRetries } from './saving.js'
 import { answerUrl } from '../conversation.js'
+import { retryPauseMs } from '../resume.js'
 import { sleep } from '../retries.js'
 import { writeStream } from '../writer.js'
 
@@ -65,7 +66,7 @@ export class Job {
 
   async #attemptRepeatedly(attempts, options, onBegin) {
     for (let number = 1; ; number++) {
-      const pauseMs = number < attempts ? Math.min(RETRY_PAUSE_MS * 2 ** (number - 1), RETRY_PAUSE_MS_MAX) : 0
+      const pauseMs = number < attempts ? Math.round(retryPauseMs(number - 1, { firstMs: RETRY_PAUSE_MS, maxMs: RETRY_PAUSE_MS_MAX })) : 0
       const terms = { again: number > 1 ? 'restart' : undefined, retryWithin: pauseMs && pauseMs / 1000 + RETAKE_S }
       const outcome = await this.#attempt({ ...options, ...terms }, onBegin)
       const mayRetry = outcome.end === 'failed' && !outcome.isFinal && !outcome.isExhausted

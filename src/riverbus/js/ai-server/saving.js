@@ -12,6 +12,7 @@ import { Snapshot, loadMessages, wholeMessages } from './history.js'
 import { marksToAwait, unlessDeleted } from './marks.js'
 import { asJson } from './transcript.js'
 import { randomId } from '../platform.js'
+import { randomized } from '../resume.js'
 import { sleep } from '../retries.js'
 
 const ROUNDS_MAX = 6 // what is left then stays in the log, for the next save
@@ -36,7 +37,7 @@ export async function saveWithRetries(chat) {
     try {
       return await saveHistory(chat)
     } catch {
-      await sleep(pauseMs)
+      await sleep(randomized(pauseMs))
     }
   }
   await saveHistory(chat)
