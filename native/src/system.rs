@@ -96,20 +96,33 @@ pub fn set_option(socket: &TcpStream, level: i32, name: i32, value: i32) -> Resu
     }
 }
 
+/// Approximately how many bytes a send would accept. The kernel's buffer also holds its own bookkeeping.
+pub fn send_room(socket: &TcpStream) -> Option<usize> {
+    usize::try_from(socket_option(socket, libc::SO_SNDBUF)?.saturating_sub(send_queue(socket)?)).ok()
+}
+
+fn socket_option(socket: &TcpStream, name: i32) -> Option<u64> {
+    let (mut value, mut size) = (0 as libc::c_int, size_of::<libc::c_int>() as libc::socklen_t);
+    // SAFETY: the call writes one `c_int`, and the descriptor is open as long as `socket`.
+    let status =
+        unsafe { libc::getsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, name, (&raw mut value).cast(), &mut size) };
+    u64::try_from(value).ok().filter(|_| status == 0)
+}
+
 /// Bytes that the kernel took and the peer has not acknowledged. None if that is no longer known.
 pub fn queued_bytes(socket: &TcpStream) -> Option<u64> {
     dispatch!(queued_bytes(socket))
 }
 
+#[cfg(target_os = "macos")]
+fn send_queue(socket: &TcpStream) -> Option<u64> {
+    socket_option(socket, libc::SO_NWRITE)
+}
+
+#[cfg(not(target_os = "macos"))]
 fn send_queue(socket: &TcpStream) -> Option<u64> {
     let mut queued: libc::c_int = 0;
-    // SAFETY: each call writes one `c_int`, and the descriptor is open as long as `socket`.
-    #[cfg(target_os = "macos")]
-    let status = unsafe {
-        let mut size = size_of::<libc::c_int>() as libc::socklen_t;
-        libc::getsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_NWRITE, (&raw mut queued).cast(), &mut size)
-    };
-    #[cfg(not(target_os = "macos"))]
+    // SAFETY: the call writes one `c_int`, and the descriptor is open as long as `socket`.
     let status = unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &mut queued) };
     u64::try_from(queued).ok().filter(|_| status == 0)
 }

@@ -35,6 +35,9 @@ class _Output:
     def held_bytes(self) -> int:
         return 0
 
+    def shared_bytes(self) -> int:
+        return 0
+
     def unsent_bytes(self) -> int:
         return 0
 

@@ -70,6 +70,9 @@ class FakeOutput:
     def held_bytes(self) -> int:
         return self.unread_bytes
 
+    def shared_bytes(self) -> int:
+        return 0
+
     def unsent_bytes(self) -> int:
         return self.unread_bytes
 

@@ -174,11 +174,12 @@ impl Connection {
 
     /// Removes the next piece to write, given that the write has `taken` bytes of messages so far.
     ///
-    /// A full socket is given no messages, and any other socket only `take_bytes`, because joining or encrypting makes
-    /// a private copy. A piece that is larger than that is taken alone.
-    fn pop<'py>(&mut self, py: Python<'py>, taken: &mut usize) -> Option<Bound<'py, PyBytes>> {
+    /// A full socket is given no messages, and any other socket only `take_bytes`, because joining makes a copy. A
+    /// piece that is larger than that is taken alone, even without replies, so that sockets can share the piece.
+    fn pop<'py>(&mut self, py: Python<'py>, taken: &mut usize, is_first: bool) -> Option<Bound<'py, PyBytes>> {
         let first = self.line.unsent.front_mut()?;
         let data = match first {
+            Piece::Reply(_) if *taken > self.take_bytes => return None,
             Piece::Reply(reply) => {
                 let reply = reply.bind(py).clone();
                 self.line.pop(reply.as_bytes().len());
@@ -188,7 +189,7 @@ impl Connection {
             Piece::Backlog(span) => span.first(py).into_bound(py),
         };
         let size = data.as_bytes().len();
-        if self.is_blocked || (*taken > 0 && *taken + size > self.take_bytes) {
+        if self.is_blocked || (!is_first && *taken + size > self.take_bytes) {
             return None;
         }
         let has_more = if let Piece::Backlog(span) = first { span.advance() } else { false };
@@ -219,7 +220,7 @@ impl Connection {
         let (py, mut connection) = (this.py(), this.borrow_mut());
         connection.is_dirty = false;
         let (mut pieces, mut taken) = (Vec::new(), 0);
-        while let Some(mut piece) = connection.pop(py, &mut taken) {
+        while let Some(mut piece) = connection.pop(py, &mut taken, pieces.is_empty()) {
             if !piece.is_exact_instance_of::<PyBytes>() {
                 drop(connection);
                 let size = piece.as_bytes().len();

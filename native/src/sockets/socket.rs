@@ -19,6 +19,7 @@ use super::certificates::TlsConfig;
 use super::intake::{Intake, Reading, feed};
 use super::poll::{Pass, Sockets};
 use super::proxy_header::{Fault, HeaderReader};
+use super::shared::SharedOutput;
 use super::stream::Stream;
 use super::tls::Tls;
 use super::tls_sessions::Failure;
@@ -162,6 +163,14 @@ impl Socket {
 
     pub fn get_write_buffer_size(&self) -> usize {
         self.stream.unsent_bytes()
+    }
+
+    fn share_output(&mut self, shared: &SharedOutput) {
+        self.stream.shared = Some(shared.clone());
+    }
+
+    fn shared_bytes(&self) -> usize {
+        self.stream.shared_bytes()
     }
 
     #[pyo3(signature = (high = None, low = None))]

@@ -1,26 +1,37 @@
 //! The bytes of one connection, with or without TLS: what arrives, what waits to be sent, and what was acknowledged.
+//!
+//! Encryption makes a private copy of the output, so a large write is encrypted in slices as the kernel accepts them.
+//! The rest waits as cleartext, which connections can share.
 
 use std::io::{ErrorKind, Read};
 use std::net::{Shutdown, TcpStream};
 use std::os::fd::{AsRawFd, RawFd};
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 
 use super::backlog::Backlog;
+use super::shared::SharedOutput;
 use super::tls::Tls;
 use crate::system;
+
+/// The bounds of the cleartext that is encrypted at once. The lower bound is one full TLS record.
+const SLICE_BYTES_MIN: usize = 16 << 10;
+const SLICE_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Sending {
     Open,
-    Ending, // the FIN follows the backlog
+    Draining, // the close_notify follows the cleartext
+    Ending,   // the FIN follows the backlog
     Ended,
 }
 
 pub struct Stream {
     socket: Option<TcpStream>, // None once it is closed. The calls that are made here also serve a Unix socket
     pub tls: Option<Box<Tls>>,
-    backlog: Option<Box<Backlog>>, // None if it is empty, as it nearly always is
+    backlog: Option<Box<Backlog>>,   // None if it is empty, as it nearly always is
+    cleartext: Option<Box<Backlog>>, // waits for encryption, and follows `backlog`. None if it is empty
+    pub shared: Option<SharedOutput>,
     sending: Sending,
     sent: u64,         // bytes that the kernel took
     acknowledged: u64, // of those that were written here, so before encryption
@@ -48,6 +59,8 @@ impl Stream {
             socket: Some(socket),
             tls: None,
             backlog: None,
+            cleartext: None,
+            shared: None,
             sending: Sending::Open,
             sent: 0,
             acknowledged: 0,
@@ -63,7 +76,16 @@ impl Stream {
     }
 
     pub fn unsent_bytes(&self) -> usize {
-        self.backlog.as_ref().map_or(0, |backlog| backlog.size())
+        self.backlogs().map(Backlog::size).sum()
+    }
+
+    /// The part of `unsent_bytes` that is stored once for several connections.
+    pub fn shared_bytes(&self) -> usize {
+        self.backlogs().map(Backlog::shared_size).sum()
+    }
+
+    fn backlogs(&self) -> impl Iterator<Item = &Backlog> {
+        self.backlog.as_deref().into_iter().chain(self.cleartext.as_deref())
     }
 
     /// One read. Returns the bytes as they came from the network.
@@ -89,16 +111,48 @@ impl Stream {
         }
     }
 
-    /// The bytes for the network. None if nothing more may be sent.
+    /// The bytes for the network. None if nothing more may be sent, or if the stream sends the data itself, in slices.
     pub fn seal(&mut self, data: Bytes) -> Option<Bytes> {
         if self.sending != Sending::Open || self.is_broken {
             return None;
         }
-        let position = self.sent + self.unsent_bytes() as u64;
-        let Some(tls) = &mut self.tls else { return Some(data) };
-        let records = tls.seal(&data, position);
+        if self.tls.is_none() {
+            return Some(data);
+        }
+        if self.cleartext.is_none() && (data.len() <= SLICE_BYTES_MIN || data.len() <= self.slice_bytes()) {
+            return self.encrypt(&data);
+        }
+        let sent = if self.cleartext.is_none() { self.write_slices(&data) } else { 0 };
+        if sent < data.len() {
+            self.cleartext.get_or_insert_default().push(data, sent, self.shared.as_ref());
+        }
+        None
+    }
+
+    fn encrypt(&mut self, data: &[u8]) -> Option<Bytes> {
+        let position = self.sent + self.backlog.as_deref().map_or(0, Backlog::size) as u64;
+        let records = self.tls.as_mut()?.seal(data, position);
         self.is_broken = records.is_none();
         records
+    }
+
+    /// How much cleartext to encrypt now: about as much as the kernel accepts, or none while records wait.
+    fn slice_bytes(&self) -> usize {
+        let socket = self.socket.as_ref().filter(|_| self.backlog.is_none() && !self.is_broken);
+        socket.map_or(0, |socket| system::send_room(socket).unwrap_or(0).clamp(SLICE_BYTES_MIN, SLICE_BYTES_MAX))
+    }
+
+    /// Encrypts and sends the data until the socket is full. Returns how many bytes it has encrypted.
+    fn write_slices(&mut self, data: &[u8]) -> usize {
+        let mut done = 0;
+        while done < data.len()
+            && let count @ 1.. = self.slice_bytes().min(data.len() - done)
+            && let Some(records) = self.encrypt(&data[done..done + count])
+        {
+            self.write_records(records);
+            done += count;
+        }
+        done
     }
 
     /// The descriptor, if no earlier bytes wait for it.
@@ -107,22 +161,22 @@ impl Stream {
     }
 
     pub fn write_records(&mut self, records: Bytes) {
-        if !records.is_empty() && self.sending == Sending::Open {
+        if !records.is_empty() && matches!(self.sending, Sending::Open | Sending::Draining) {
             let sent = self.idle_descriptor().map_or(Some(0), |descriptor| send(descriptor, &records));
             self.on_sent(records, sent);
         }
     }
 
     /// Takes the outcome of `send`, and keeps the rest.
-    pub fn on_sent(&mut self, mut records: Bytes, sent: Option<usize>) {
+    pub fn on_sent(&mut self, records: Bytes, sent: Option<usize>) {
         let Some(count) = sent else {
             self.is_broken = true;
             return;
         };
         self.sent += count as u64;
         if count < records.len() {
-            records.advance(count);
-            self.backlog.get_or_insert_default().push(records);
+            let shared = self.shared.as_ref().filter(|_| self.tls.is_none());
+            self.backlog.get_or_insert_default().push(records, count, shared);
         }
     }
 
@@ -142,21 +196,33 @@ impl Stream {
             }
         }
         self.backlog = None;
+        self.flush_cleartext();
         self.maybe_shut_down();
+    }
+
+    fn flush_cleartext(&mut self) {
+        let Some(mut cleartext) = self.cleartext.take() else { return };
+        while let Some(count @ 1..) = cleartext.front().map(|front| self.write_slices(front)) {
+            cleartext.advance(count);
+        }
+        self.cleartext = Some(cleartext).filter(|left| left.size() > 0);
     }
 
     /// Notifies the client that nothing follows what was written. Idempotent.
     pub fn end_output(&mut self) {
         if self.sending == Sending::Open {
-            if let Some(records) = self.tls.as_mut().map(|tls| tls.close_notify()) {
-                self.write_records(records);
-            }
-            self.sending = Sending::Ending;
+            self.sending = Sending::Draining;
             self.maybe_shut_down();
         }
     }
 
     fn maybe_shut_down(&mut self) {
+        if self.sending == Sending::Draining && self.cleartext.is_none() {
+            if let Some(records) = self.tls.as_mut().map(|tls| tls.close_notify()) {
+                self.write_records(records);
+            }
+            self.sending = Sending::Ending;
+        }
         if let (Sending::Ending, None, Some(socket)) = (self.sending, &self.backlog, &self.socket) {
             self.sending = Sending::Ended;
             let _ = socket.shutdown(Shutdown::Write); // if the client has gone, the next read says so
@@ -176,7 +242,7 @@ impl Stream {
     /// Drops what waits. The connection closes when the caller drops the socket.
     pub fn release(&mut self) -> Option<TcpStream> {
         self.acknowledged_bytes();
-        (self.sending, self.backlog, self.tls) = (Sending::Ended, None, None);
+        (self.sending, self.backlog, self.cleartext, self.tls) = (Sending::Ended, None, None, None);
         self.socket.take()
     }
 }

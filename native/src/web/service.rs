@@ -34,6 +34,9 @@ impl Settings {
     }
 }
 
+/// A larger body is written separately from its head, so that the sockets of many readers can share the body.
+const JOINED_BYTES_MAX: usize = 64 << 10;
+
 /// A request, and the status, the header lines and the body of its response.
 type Answer<'py> = (Bound<'py, Request>, u16, Bound<'py, PyTuple>, Bound<'py, PyBytes>);
 
@@ -70,18 +73,25 @@ impl HttpService {
         let py = slf.py();
         let mut encoded = Vec::with_capacity(answers.len());
         for (request, status, lines, body) in &answers {
-            encoded.push(slf.borrow_mut().encode(&mut request.borrow_mut(), *status, lines, Some(body.as_bytes()))?);
+            let (mut request, size) = (request.borrow_mut(), body.as_bytes().len());
+            let mut bytes = slf.borrow_mut().encode(&mut request, *status, lines, Some(size))?;
+            let body = Some(body).filter(|_| has_body(*status) && !request.is_head);
+            let large_body = body.filter(|_| size > JOINED_BYTES_MAX);
+            bytes.extend(body.filter(|_| large_body.is_none()).map_or(&[][..], |body| body.as_bytes()));
+            encoded.push((bytes, large_body));
         }
         let (mut requests, mut transports, mut pieces) = (Vec::new(), Vec::new(), Vec::new());
-        for ((request, ..), bytes) in answers.iter().zip(encoded) {
+        for ((request, ..), (bytes, large_body)) in answers.iter().zip(encoded) {
             if request.borrow().stage != Stage::Unanswered {
                 continue;
             }
             request.borrow_mut().stage = Stage::Responding;
             requests.push(request);
             if let Some(connection) = Request::turn_at(request) {
-                transports.push(HttpConnection::transport(&connection)?);
-                pieces.push(PyBytes::new(py, &bytes));
+                for piece in [PyBytes::new(py, &bytes)].into_iter().chain(large_body.cloned()) {
+                    transports.push(HttpConnection::transport(&connection)?);
+                    pieces.push(piece);
+                }
             }
         }
         write_each(py, transports, pieces)?;
@@ -127,33 +137,37 @@ impl HttpService {
         Ok(())
     }
 
-    /// A whole response. Without `body` it is only the head, and `lines` say how the body ends.
+    /// The head of a response. Without `body_bytes`, `lines` say how the body ends.
     pub fn encode(
         &mut self,
         request: &mut Request,
         status: u16,
         lines: &Bound<'_, PyTuple>,
-        body: Option<&[u8]>,
+        body_bytes: Option<usize>,
     ) -> PyResult<Vec<u8>> {
         let now = HttpDate::from(SystemTime::now());
         if now != self.date.0 {
             self.date = (now, now.to_string());
         }
-        let (mut bytes, mut digits) = (Vec::with_capacity(256 + body.map_or(0, <[u8]>::len)), itoa::Buffer::new());
+        let joined_bytes = body_bytes.filter(|size| *size <= JOINED_BYTES_MAX).unwrap_or(0);
+        let (mut bytes, mut digits) = (Vec::with_capacity(256 + joined_bytes), itoa::Buffer::new());
         let phrase = self.phrases.get(&status).map_or("", String::as_str);
         push(&mut bytes, &["HTTP/1.1 ", digits.format(status), " ", phrase, "\r\ndate: ", &self.date.1, "\r\n"]);
         for line in lines {
             push_line(&mut bytes, line.cast::<PyString>()?.to_str()?)?;
         }
-        let body = body.filter(|_| !matches!(status, 204 | 304)); // RFC 9110, section 8.6
-        if let Some(body) = body {
-            push(&mut bytes, &["content-length: ", digits.format(body.len()), "\r\n"]);
+        if let Some(size) = body_bytes.filter(|_| has_body(status)) {
+            push(&mut bytes, &["content-length: ", digits.format(size), "\r\n"]);
         }
         request.keep_alive &= !self.is_draining;
         push(&mut bytes, &[if request.keep_alive { "\r\n" } else { "connection: close\r\n\r\n" }]);
-        bytes.extend(body.filter(|_| !request.is_head).unwrap_or_default());
         Ok(bytes)
     }
+}
+
+/// RFC 9110, section 8.6.
+fn has_body(status: u16) -> bool {
+    !matches!(status, 204 | 304)
 }
 
 fn push(bytes: &mut Vec<u8>, texts: &[&str]) {

@@ -1,5 +1,6 @@
 """The sockets of clients (native/src/sockets/)."""
 
+import builtins
 from asyncio import AbstractEventLoop, BaseProtocol
 from collections.abc import Callable, Sequence
 from typing import Any, Self, final
@@ -79,6 +80,10 @@ class Socket:
     def can_write_eof(self) -> bool: ...
     def write_eof(self) -> None: ...
     def get_write_buffer_size(self) -> int: ...
+    def share_output(self, shared: SharedOutput) -> None:
+        """Stores the large pieces of later output that must wait in `shared`. With TLS, their cleartext is stored."""
+    def shared_bytes(self) -> int:
+        """Returns the part of `get_write_buffer_size()` whose memory is counted by the `SharedOutput`."""
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None: ...
     def acknowledged_bytes(self) -> int:
         """How many of the written bytes the client's machine has confirmed, at least. The end keeps the number."""
@@ -95,6 +100,27 @@ class Socket:
         """Returns the file descriptor, or -1 once the socket is closed."""
     def setsockopt(self, level: int, name: int, value: int) -> None:
         """Ignores errors: a Unix socket lacks TCP's options, and macOS refuses options after a reset."""
+
+@final
+class SharedOutput:
+    """Stores identical pieces of unsent output once, for any number of connections."""
+
+    def __new__(cls) -> Self: ...
+    def hold(self, data: builtins.bytes) -> HeldOutput:
+        """Stores a piece, unless an equal piece is stored already. The piece is freed with its last holder."""
+    @property
+    def bytes(self) -> int:
+        """The memory of the stored pieces that have had more than one holder."""
+
+@final
+class HeldOutput:
+    """One holder's reference to a piece in a `SharedOutput`."""
+
+    @property
+    def is_shared(self) -> bool:
+        """True if the piece counts in `SharedOutput.bytes`. Otherwise the holder must count the piece."""
+    def __len__(self) -> int: ...
+    def __bytes__(self) -> bytes: ...
 
 class SocketOutput:
     """The base class of an `Output` whose `write` only passes the bytes on to a socket."""

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import suppress
 from http import HTTPStatus
 from typing import NamedTuple, Self, cast
 
 from riverbus import limits
-from riverbus._native import HttpConnection, HttpService, Intake, Request, Socket
+from riverbus._native import HttpConnection, HttpService, Intake, Request, SharedOutput, Socket
 from riverbus.core.access.logins import host_of
 from riverbus.runtime.clients.balancers import Balancers
 from riverbus.runtime.clients.passive_checks import PortSwitch
@@ -172,6 +172,7 @@ class Connection(HttpConnection):
         server.connections.add(self)
         if isinstance(socket := transport.get_extra_info("socket"), Socket):
             socket.set_reader(self, self, server.intake)
+            socket.share_output(server.unread.shared)
 
     def watch(self, on_gone: Callable[[], None] | None) -> None:
         """Sets or clears the function that is called if the client stops. The connection can still be evicted."""
@@ -213,29 +214,39 @@ class Connection(HttpConnection):
 
 
 class Unread:
-    """Limits the large responses that wait for their clients. A connection has one: it serves no request meanwhile."""
+    """Limits the large responses that wait for their clients. A connection has one: it serves no request meanwhile.
+
+    A body that waits for several clients, such as one page for many long polls, counts once.
+    """
 
     def __init__(self) -> None:
+        self.shared = SharedOutput()
         self._sizes: dict[Connection, int] = {}  # as they were weighed, the oldest first
         self._bytes = 0
 
-    def add(self, connection: Connection) -> list[Connection]:
-        """Returns the connections that have to make room. The caller aborts them."""
+    def add(self, connection: Connection) -> Iterator[Connection]:
+        """Yields the connections that have to make room. The caller must abort each before it takes the next."""
         self.forget(connection)
-        if size := connection.transport.get_write_buffer_size():
-            self._sizes[connection] = size
+        if connection.transport.get_write_buffer_size():
+            self._sizes[connection] = size = _own_bytes(connection)
             self._bytes += size
-        if self._bytes <= limits.HTTP_UNREAD_BYTES_MAX:
-            return []
-        self._sizes = {each: size for each in self._sizes if (size := each.transport.get_write_buffer_size())}
-        self._bytes, given_up = sum(self._sizes.values()), []
-        while self._bytes > limits.HTTP_UNREAD_BYTES_MAX * 7 // 8:  # so that the next ones need not weigh all again
-            given_up.append(oldest := next(iter(self._sizes)))
-            self.forget(oldest)
-        return given_up
+        if self._bytes + self.shared.bytes <= limits.HTTP_UNREAD_BYTES_MAX:
+            return
+        self._sizes = {each: _own_bytes(each) for each in self._sizes if each.transport.get_write_buffer_size()}
+        self._bytes = sum(self._sizes.values())
+        target_bytes = limits.HTTP_UNREAD_BYTES_MAX * 7 // 8  # so that the next ones need not weigh all again
+        while self._sizes and self._bytes + self.shared.bytes > target_bytes:
+            self.forget(oldest := next(iter(self._sizes)))
+            yield oldest
 
     def forget(self, connection: Connection) -> None:
         self._bytes -= self._sizes.pop(connection, 0)
+
+
+def _own_bytes(connection: Connection) -> int:
+    """Returns the size of the unsent output that no other connection shares."""
+    socket = connection.transport.get_extra_info("socket")
+    return connection.transport.get_write_buffer_size() - (socket.shared_bytes() if isinstance(socket, Socket) else 0)
 
 
 def _close_if_idle(connections: Iterable[Connection]) -> None:

@@ -145,6 +145,9 @@ class SimSocket(ABC):
     def held_bytes(self) -> int:
         return self._unread_bytes
 
+    def shared_bytes(self) -> int:
+        return 0
+
     def unsent_bytes(self) -> int:
         return self._unread_bytes
 

@@ -299,3 +299,14 @@ def test_a_report_names_all_channels_if_some_recent_ones_were_forgotten(monkeypa
     for time, channel in enumerate([b"a", b"b", b"a", b"c"]):
         recent.note(channel, time)
     assert [recent.since(time) for time in (1, 2, 3, 4)] == [[LOST_CHANNEL], [b"a", b"c"], [b"c"], []]
+
+
+def test_a_large_message_is_written_apart_from_the_replies_around_it() -> None:
+    site = Site("node", SHORT)
+    session = site.stalled("SUBSCRIBE a").session
+    large = bytes(limits.OUTBOX_LOW_BYTES + 1)
+    session.on_writable()
+    session.add_reply(b"before")
+    session.deliver(large)
+    session.add_reply(b"after")
+    assert [session.take(), session.take() is large, session.take()] == [b"before", True, b"after"]

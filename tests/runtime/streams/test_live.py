@@ -130,15 +130,35 @@ async def test_a_reader_that_stops_holds_little_and_later_gets_everything_in_ord
 async def test_responses_that_nobody_reads_have_a_limit(monkeypatch):
     monkeypatch.setattr(limits, "HTTP_UNREAD_BYTES_MAX", 10 * limits.MIB)
     async with streaming() as front:
-        await append(front, "x" * (4 * limits.MIB - 10))
         clients = []
         with patch.object(front.server, "route", small_buffers(front.server.route)):
-            clients += [await not_reading(front, "offset=-1") for _ in range(6)]
+            for letter in "abcdef":
+                offset = (await front.client.head(URL, headers=SECRET)).headers["stream-next-offset"]
+                await append(front, letter * (4 * limits.MIB - 10))
+                clients.append(await not_reading(front, f"offset={offset}"))
         held = sum(each.transport.get_write_buffer_size() for each in front.server.http.connections)
         assert 4 * limits.MIB < held <= limits.HTTP_UNREAD_BYTES_MAX
         assert front.server.pusher.registry.counters.dropped["clients_memory"] == 4
         for each in clients:
             each.close()
+
+
+async def test_a_page_that_waits_for_many_readers_counts_once(monkeypatch):
+    monkeypatch.setattr(limits, "HTTP_UNREAD_BYTES_MAX", 5 * limits.MIB)
+    message = "x" * limits.MIB
+    async with streaming() as front:
+        with patch.object(front.server, "route", small_buffers(front.server.route)):
+            clients = [await not_reading(front, "offset=-1&live=long-poll") for _ in range(6)]
+            await append(front, message)
+            clients += [await not_reading(front, "offset=-1") for _ in range(6)]
+        for client in clients:
+            with client:
+                received = bytearray()
+                while not received.endswith(b"]"):
+                    data = await asyncio.get_running_loop().sock_recv(client, limits.MIB)
+                    assert data, "the reader was disconnected"
+                    received += data
+            assert json.loads(received.partition(b"\r\n\r\n")[2]) == [message]
 
 
 def small_buffers(route):

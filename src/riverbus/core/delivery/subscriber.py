@@ -514,7 +514,7 @@ class Subscriber(Connection):
 
     @property
     def held_bytes(self) -> int:
-        """The approximate memory that the node holds for this client, excluding subscriptions and the backlog."""
+        """The approximate memory that the node holds for this client, excluding subscriptions and shared output."""
         withheld_bytes = 0 if self._withheld_replies is None else sum(map(len, self._withheld_replies))
         return self.reply_bytes + withheld_bytes + self.output.held_bytes()
 

@@ -17,7 +17,7 @@ from itertools import accumulate
 from typing import TypeAlias
 
 from riverbus import limits
-from riverbus._native import BadMessage
+from riverbus._native import BadMessage, HeldOutput
 from riverbus.commands import Answered, Command
 from riverbus.core.access.rules import bytes_of, text_of
 from riverbus.core.model.counters import CLIENTS_MEMORY, USER_REVOKED
@@ -132,7 +132,7 @@ class Proxy:
         self.check_liveness = proxies.check_liveness
         self._ready = proxies.ready
         self._wake = proxies.wake
-        self._unsent: list[bytes] = []
+        self._unsent: list[bytes | HeldOutput] = []
         self._unsent_bytes = 0
         self._receipt = Receipt(client, 0, False)
         self._is_aborted: bool | None = None  # None while it is open
@@ -147,7 +147,8 @@ class Proxy:
 
     def write(self, data: bytes) -> None:
         if data and self._is_aborted is None and not self.is_released:
-            self._unsent.append(data)
+            is_large = len(data) > limits.OUTBOX_LOW_BYTES  # other proxies may wait for the link with the same message
+            self._unsent.append(self.session.registry.client_memory.shared_output.hold(data) if is_large else data)
             self._unsent_bytes += len(data)
             self.mark_ready()
 
@@ -163,7 +164,10 @@ class Proxy:
         self.mark_ready()
 
     def held_bytes(self) -> int:
-        return self._unsent_bytes
+        return self._unsent_bytes - self.shared_bytes()
+
+    def shared_bytes(self) -> int:
+        return sum([len(each) for each in self._unsent if isinstance(each, HeldOutput) and each.is_shared])
 
     def unsent_bytes(self) -> int:
         return self._unsent_bytes
@@ -216,7 +220,7 @@ class Proxy:
             count = bisect_right(list(accumulate(map(len, self._unsent))), limits.FEED_RECORD_BYTES_MAX)
             if not count:
                 return self._refuse_output()
-        data = b"".join(self._unsent[:count])
+        data = b"".join(map(bytes, self._unsent[:count]))
         del self._unsent[:count]
         self._unsent_bytes -= len(data)
         return data

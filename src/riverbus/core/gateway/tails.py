@@ -54,7 +54,10 @@ class Tail(msgspec.Struct, eq=False):
     facts: StreamFacts | None = None  # of the last page since it was reset, with the present expiry
 
     def after(self, start: MessageId, limit: int) -> list[EntryRun] | None:
-        """Returns the first entries above `start`. None if only the home knows them, or if they are many."""
+        """Returns the first entries above `start`. None if only the home knows them, or if they are many.
+
+        A single entry may have any size. Otherwise the home would send a copy of a large entry for each reader.
+        """
         if start < self.floor:
             return None
         found = []
@@ -68,7 +71,7 @@ class Tail(msgspec.Struct, eq=False):
                 break
             found.append(run)
             size += _ENTRY_COST * len(bodies) + sum(map(len, bodies))
-            if size > CHUNK_BYTES:
+            if size > CHUNK_BYTES and (len(found) > 1 or len(bodies) > 1):
                 return None
         taken = []
         while found and limit > 0:

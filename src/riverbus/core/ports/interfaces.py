@@ -64,7 +64,10 @@ class Output(Protocol):
     def abort(self) -> None: ...
 
     def held_bytes(self) -> int:
-        """Returns the size of the connection's buffers: unparsed input, plus output that has not been sent yet."""
+        """Returns the size of the connection's buffers: unparsed input, plus unsent output that is not shared."""
+
+    def shared_bytes(self) -> int:
+        """Returns the part of `unsent_bytes` that is stored once for several connections."""
 
     def unsent_bytes(self) -> int:
         """Returns the number of written bytes that are still buffered because the client has not read them."""

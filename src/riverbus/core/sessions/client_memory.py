@@ -16,9 +16,9 @@ A client whose input is being read ahead (runtime/clients/read_ahead.py) is an e
 make that client hang, so it may use memory up to the whole limit. Its writes may be unable to finish until it reads its
 replies, so writes in flight do not protect it from being disconnected.
 
-The backlog of slow subscribers is shared, so it counts once and not for each client. It may use the memory that the
-clients leave, and at least a quarter of the limit. Beyond that, the subscribers that are furthest behind are
-disconnected.
+Shared memory counts once and not for each client. It consists of the backlog of slow subscribers, and of identical
+output that waits in several connections (native/src/sockets/shared.rs). It may use the memory that the clients leave,
+and at least a quarter of the limit. Beyond that, the clients that are furthest behind are disconnected.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from itertools import islice, repeat
 
-from riverbus._native import Connections, size_of
+from riverbus._native import Connections, SharedOutput, size_of
 from riverbus.commands import Command
 from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.model.counters import CLIENTS_MEMORY
@@ -63,6 +63,7 @@ class ClientMemory:
 
     def __init__(self, connections: Connections) -> None:
         self._connections = connections
+        self.shared_output = SharedOutput()
         self.budget_bytes = CLIENT_MEMORY_BYTES_DEFAULT
         self.bytes = 0  # the sum of `_sizes`
         self._sizes: dict[Subscriber, int] = {}  # the sessions that hold much; those weighed longest ago are first
@@ -73,8 +74,12 @@ class ClientMemory:
 
     @property
     def used_bytes(self) -> int:
-        """The memory of the clients and of the subscribers' shared backlog."""
-        return self.bytes + self._connections.backlog_bytes
+        """The memory of the individual clients, plus the memory that they share."""
+        return self.bytes + self.shared_bytes
+
+    @property
+    def shared_bytes(self) -> int:
+        return self._connections.backlog_bytes + self.shared_output.bytes
 
     @property
     def is_short(self) -> bool:
@@ -134,18 +139,20 @@ class ClientMemory:
             given_up.append(self._give_up(max(candidates, key=self._sizes.__getitem__), now))
         return given_up
 
-    def limit_backlog(self, sessions: Iterable[Subscriber], now: float) -> None:
-        """Disconnects the subscribers that are furthest behind, if the shared backlog exceeds its part of the limit."""
-        connections = self._connections
+    def limit_shared(self, sessions: Iterable[Subscriber], now: float) -> None:
+        """Disconnects the clients that are furthest behind, if the shared memory exceeds its part of the limit."""
         room = max(self.budget_bytes - self.bytes, self.budget_bytes // 4)
-        if connections.backlog_bytes <= room:
+        if self.shared_bytes <= room:
             return
-        behind = [session for session in sessions if session.message_bytes]
-        for session in sorted(behind, key=lambda each: each.message_bytes, reverse=True):
-            if connections.backlog_bytes <= room - room // 8:  # free extra memory, so that this search stays rare
+        behind = {each: size for each in sessions if (size := each.message_bytes + each.output.shared_bytes())}
+        for session in sorted(behind, key=behind.__getitem__, reverse=True):
+            if self.shared_bytes <= room - room // 8:  # free extra memory, so that this search stays rare
                 break
-            self._give_up(session, now).count_drop(CLIENTS_MEMORY)
-            session.close_without_backlog()
+            if not session.output.shared_bytes():
+                self._give_up(session, now).count_drop(CLIENTS_MEMORY)
+                session.close_without_backlog()
+            elif session.has_waiting_input or not session.is_writing:
+                self._give_up(session, now).disconnect(CLIENTS_MEMORY)  # an orderly close would keep the output
 
     def _let_finish(self, now: float) -> list[Subscriber]:
         """Lets waiting sessions finish their commands, as far as there is room. Returns those that took too long."""

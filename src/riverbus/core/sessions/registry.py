@@ -526,9 +526,9 @@ class Registry(Delivery):
                     break
             if connections.receivers or connections.replied:
                 self.ask_for_turn()
-        if connections.backlog_bytes:
+        if connections.backlog_bytes or self.client_memory.shared_output.bytes:
             sessions = chain(self.by_id.values(), self.web_clients.values())
-            self.client_memory.limit_backlog(sessions, self.backend.time())
+            self.client_memory.limit_shared(sessions, self.backend.time())
         if self.client_memory.bytes:
             for session in self.client_memory.settle(self.backend.time()):
                 error = PIPELINE_TOO_LARGE if session.has_waiting_input else CLIENTS_MEMORY_FULL

@@ -12,7 +12,7 @@ import asyncio
 from typing import cast
 
 from riverbus import limits, system
-from riverbus._native import Socket, SocketOutput
+from riverbus._native import SharedOutput, Socket, SocketOutput
 
 KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S, KEEPALIVE_PROBES = 60, 20, 3  # detects a dead client after two minutes
 
@@ -32,6 +32,11 @@ class ClientSocket(SocketOutput, asyncio.Protocol):
             system.keep_alive(
                 transport.get_extra_info("socket"), KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S, KEEPALIVE_PROBES
             )
+
+    def share_output(self, shared: SharedOutput) -> None:
+        """Lets the socket store large unsent output once for all connections that are sent the same bytes."""
+        if self.socket is not None:
+            self.socket.share_output(shared)
 
     def write(self, data: bytes) -> None:
         if data:
@@ -54,6 +59,9 @@ class ClientSocket(SocketOutput, asyncio.Protocol):
 
     def unsent_bytes(self) -> int:
         return self.transport.get_write_buffer_size()
+
+    def shared_bytes(self) -> int:
+        return 0 if self.socket is None else self.socket.shared_bytes()
 
     def acknowledged_bytes(self) -> int:
         return 0 if self.socket is None else self.socket.acknowledged_bytes()

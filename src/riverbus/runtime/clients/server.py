@@ -125,6 +125,7 @@ class ClientConnection(ClientSocket):
         clients.turn.enter()
         self.take_budget()
         session = self.session = clients.open(self, address, text_of(transport.get_extra_info("sockname")))
+        self.share_output(session.registry.client_memory.shared_output)
         if not session.is_authenticated:
             clients.strangers.enter(self, self.host)
             self._deadline = clients.loop.call_later(limits.AUTHENTICATION_DEADLINE_S, self._on_deadline)
@@ -456,7 +457,7 @@ class ClientConnection(ClientSocket):
 
     def held_bytes(self) -> int:
         ahead_bytes = 0 if self._ahead is None else self._ahead.size
-        return self._protocol.held_bytes + ahead_bytes + self.unsent_bytes()
+        return self._protocol.held_bytes + ahead_bytes + self.unsent_bytes() - self.shared_bytes()
 
 
 class ClientServer:

@@ -44,6 +44,7 @@ class WebConnection(ClientSocket):
         self.session: WebSession | None = None
         transport.set_protocol(self)
         self.take_socket(transport)
+        self.share_output(server.pusher.registry.client_memory.shared_output)
         # A client that reads slowly holds ids, and few bytes: there may be many of them.
         transport.set_write_buffer_limits(limits.WEB_HIGH_BYTES, limits.WEB_LOW_BYTES)
         if (client_socket := transport.get_extra_info("socket")) is not None:
@@ -190,7 +191,7 @@ class WebConnection(ClientSocket):
 
     def held_bytes(self) -> int:
         held = 0 if self._reader is None else self._reader.held_bytes
-        return held + self.transport.get_write_buffer_size()
+        return held + self.unsent_bytes() - self.shared_bytes()
 
 
 def _closing(frames: bytes) -> tuple[int, str]:
