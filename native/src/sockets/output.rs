@@ -7,7 +7,8 @@ use pyo3::types::{PyBytes, PyDict, PyTuple};
 use pyo3::{PyTraverseError, PyVisit, intern};
 
 use super::helper;
-use super::socket::{Socket, shared};
+use super::shared::borrowed;
+use super::socket::Socket;
 
 /// The base class of an `Output` whose `write` only passes the bytes on to a socket, so that it need not be called.
 #[pyclass(subclass, module = "riverbus._native")]
@@ -59,7 +60,7 @@ pub fn write_each<'py>(
     for (output, piece) in outputs.iter().zip(pieces) {
         match socket_of(output) {
             Some((socket, unsent_min)) if socket.borrow().can_be_claimed() => {
-                let send = socket.borrow_mut().claim(shared(piece));
+                let send = socket.borrow_mut().claim(borrowed(piece));
                 match send {
                     Some(send) => {
                         sends.push(send);

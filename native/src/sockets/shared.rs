@@ -11,7 +11,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
 use pyo3::prelude::*;
+use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::PyBytes;
+
+/// The same bytes, not copied.
+pub fn borrowed(data: Bound<'_, PyBytes>) -> Bytes {
+    Bytes::from_owner(PyBackedBytes::from(data))
+}
 
 /// Both have the length of the piece. The address saves reading a piece that is the very same object.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -126,6 +132,6 @@ impl SharedOutput {
     }
 
     fn hold(&self, data: Bound<'_, PyBytes>) -> HeldOutput {
-        self.store(super::socket::shared(data))
+        self.store(borrowed(data))
     }
 }

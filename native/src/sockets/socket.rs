@@ -11,7 +11,6 @@ use mio::event::Event;
 use pyo3::call::PyCallArgs;
 use pyo3::exceptions::PyOSError;
 use pyo3::prelude::*;
-use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyBytes, PyString};
 use pyo3::{IntoPyObjectExt, PyTraverseError, PyVisit, intern};
 
@@ -19,7 +18,7 @@ use super::certificates::TlsConfig;
 use super::intake::{Intake, Reading, feed};
 use super::poll::{Pass, Sockets};
 use super::proxy_header::{Fault, HeaderReader};
-use super::shared::SharedOutput;
+use super::shared::{SharedOutput, borrowed};
 use super::stream::Stream;
 use super::tls::Tls;
 use super::tls_sessions::Failure;
@@ -60,11 +59,6 @@ pub struct Socket {
     has_reported_eof: bool,
     is_in_ready_queue: bool,
     is_claimed: bool, // `write_each` is about to write to its descriptor
-}
-
-/// The same bytes, not copied.
-pub fn shared(data: Bound<'_, PyBytes>) -> Bytes {
-    Bytes::from_owner(PyBackedBytes::from(data))
 }
 
 fn pair_of(address: SocketAddr) -> (String, u16) {
@@ -143,7 +137,7 @@ impl Socket {
 
     fn write(slf: &Bound<'_, Self>, data: &Bound<'_, PyAny>) -> PyResult<()> {
         let data = match data.cast::<PyBytes>() {
-            Ok(data) => shared(data.clone()),
+            Ok(data) => borrowed(data.clone()),
             Err(_) => pyo3::buffer::PyBuffer::<u8>::get(data)?.to_vec(slf.py())?.into(),
         };
         if !data.is_empty() && !slf.borrow().is_closing() {
