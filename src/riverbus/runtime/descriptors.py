@@ -114,6 +114,9 @@ class Newcomers(Generic[T]):
     def __iter__(self) -> Iterator[T]:
         return iter(list(self._hosts))
 
+    def has_host(self, host: str) -> bool:
+        return host in self._by_host
+
     def enter(self, one: T, host: str) -> None:
         self._hosts[one] = host
         self._by_host.setdefault(host, {})[one] = None

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from collections import OrderedDict
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import suppress
 from http import HTTPStatus
@@ -48,10 +49,13 @@ class HttpServer:
         settings: Settings,
         connections_max: int,
         on_evicted: Callable[[Address], None] = lambda _: None,
+        *,
+        answers_plain_checks: bool = False,
     ) -> None:
         """Makes a server without a port.
 
-        `serve` gets a request again whenever there is news of it, and must answer one that has a `fault`.
+        `serve` gets a request again whenever there is news of it, and must answer one that has a `fault`. With
+        `answers_plain_checks`, it also receives requests for /ready that reach an HTTPS port without TLS.
         """
         self._loop = asyncio.get_running_loop()
         self.service = HttpService(self._loop, serve, settings, PHRASES)
@@ -64,6 +68,8 @@ class HttpServer:
         self.tasks: set[asyncio.Task[None]] = set()  # of requests in flight
         self.intake = Intake(lambda _connections, requests, _size: serve(requests), sys.maxsize)
         self.switches: list[PortSwitch] = []  # of the listening sockets
+        self._answers_plain_checks = answers_plain_checks
+        self._recent_hosts: OrderedDict[str, None] = OrderedDict()  # their connections ended without an open request
         self._ports: list[Port] = []
         self._is_closing_idle = False
 
@@ -88,8 +94,26 @@ class HttpServer:
 
     def port(self, certificates: Certificates | None = None, balancers: Balancers | None = None) -> Port:
         """Adds a port for HTTP clients, which does not listen yet. Certificates turn HTTPS on."""
-        self._ports.append(Port(lambda: Connection(self), certificates, balancers=balancers))
-        return self._ports[-1]
+        port = Port(
+            lambda: Connection(self),
+            certificates,
+            balancers=balancers,
+            is_backend=self._is_backend,
+            answers_plain_checks=self._answers_plain_checks,
+        )
+        self._ports.append(port)
+        return port
+
+    def remember(self, host: str) -> None:
+        """Records that a host has finished its requests on a connection, as backends do and WebSocket clients don't."""
+        self._recent_hosts[host] = None
+        self._recent_hosts.move_to_end(host)
+        if len(self._recent_hosts) > limits.HTTP_RECENT_HOSTS_MAX:
+            self._recent_hosts.popitem(last=False)
+
+    def _is_backend(self, host: str) -> bool:
+        """True if a host has an HTTP connection, or has had one recently."""
+        return host in self._recent_hosts or self.evictable.has_host(host)
 
     def spawn(self, responding: Coroutine[object, object, None]) -> None:
         task = self._loop.create_task(responding)
@@ -199,6 +223,8 @@ class Connection(HttpConnection):
 
     def connection_lost(self, error: Exception | None) -> None:
         self._leave()
+        if self.request is None:
+            self.server.remember(self._host)
         super().connection_lost(error)
         if self._on_gone is not None:
             self._on_gone()

@@ -59,7 +59,7 @@ class Port:
         self._listeners: list[int] = []
         self._handshakes: Handshakes | None = None
         if certificates is not None:
-            self._handshakes = Handshakes(certificates, on_tls_failure, is_backend, answers_plain_checks or certificates.name == "http.tls")
+            self._handshakes = Handshakes(certificates, on_tls_failure, is_backend, answers_plain_checks)
         self._gate = None if balancers is None else HeaderGate(balancers, has_tls=certificates is not None)
 
     def listen(self, listening: socket.socket, backlog: int) -> None:

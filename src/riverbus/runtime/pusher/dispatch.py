@@ -424,7 +424,8 @@ def _admit(port: Port, route: Route, exchanges: Sequence[Exchange]) -> list[Exch
             continue
         exchange.is_dispatched = True
         exchange.wait_s = wait_s
-        if request.method == "GET":  # a storm of new clients is paced, and backends that publish do not wait for it
+        # A crowd of new clients is paced, and neither publishes nor health checks wait for it.
+        if request.method == "GET" and route.methods != HEALTH_CHECK:
             request.set_deadline(inf)
             if route.is_newcomer is not None and route.is_newcomer(exchange) and not exchange.has_queued:
                 _Newcomer(exchange).arrive()

@@ -119,7 +119,8 @@ class PusherServer:
         self.proxy_watch = ProxyWatch(self.loop.time, has_balancers)
         self.observation = Observation()  # as of the last tick
         self._refuses_connections = False
-        self.http = HttpServer(partial(dispatch.serve, self), _SETTINGS, limits.API_REQUESTS_MAX, self._on_evicted)
+        serve = partial(dispatch.serve, self)
+        self.http = HttpServer(serve, _SETTINGS, limits.API_REQUESTS_MAX, self._on_evicted, answers_plain_checks=True)
         self._about: dict[str, object] = {}
         self._about_until = -inf
         self._poster: HttpPoster | None = None
