@@ -1,6 +1,6 @@
 """The crowd benchmark computes its figures correctly, notices planted faults, and imitates the retries of pusher-js."""
 
-import time
+import asyncio
 from dataclasses import replace
 
 import pytest
@@ -13,6 +13,7 @@ from benchmarks.harness import PEERS
 from benchmarks.site_load import visiting
 from tests.benchmarks.test_failures import serving, with_generator
 from tests.kit.programs import need
+from tests.kit.waiting import keep_up
 
 
 def absence(address, lost, *attempts, is_back=True):
@@ -108,7 +109,7 @@ def test_a_visitor_obeys_the_close_codes_of_pusher_js(code, delay):
         visiting([server.socket.getsockname()[1]], 1, clients="pusher", role="crowd") as crowd,
     ):
         crowd.do("gather")
-        time.sleep(2)
+        asyncio.run(keep_up("the visitor may retry", 2))
         [gone] = crowd.do("report")["absences"]
     assert [int(began - gone["lost"]) for began, _ in gone["attempts"]] == ([] if delay is None else [delay])
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+import shutil
 import socket
 import ssl
 from collections.abc import AsyncIterator
@@ -79,7 +80,7 @@ async def behind_balancer(path: Path, kind: str, authority: Authority | None, co
 
 
 @asynccontextmanager
-async def balancer(path: Path, sends: str, server: Node, has_tls: bool) -> AsyncIterator[list[int]]:
+async def balancer(path: Path, sends: str, server: Node) -> AsyncIterator[list[int]]:
     """Its two ports, once HAProxy's checks have passed. `sends` is "nginx", or HAProxy's option."""
     ports, file, log = free_ports(2), path / "balancer.conf", path / "balancer.log"
     if sends == "nginx":
@@ -90,7 +91,7 @@ async def balancer(path: Path, sends: str, server: Node, has_tls: bool) -> Async
         text = (FILES / "haproxy.cfg").read_text().replace("send-proxy-v2", f"{sends} source {BALANCER}")
         text = text.replace("defaults\n", "defaults\nlog stdout format raw local0\noption log-health-checks\n")
         text = text.replace("fall 2", "fall 1000")  # a busy machine must not cut the test's clients off
-        text = text if has_tls else re.sub(r".*check-ssl.*\n", "", text)
+        shutil.copy(FILES / "reloads.lua", path)
         command = HAPROXY, "-db", "-f", file
     text = re.sub(r".*10\.0\.0\.[23]:.*\n", "", text)
     text = re.sub(r":?\b(6379|443)\b", lambda found: f"127.0.0.1:{ports[found[1] == '443']}", text)
@@ -102,7 +103,7 @@ async def balancer(path: Path, sends: str, server: Node, has_tls: bool) -> Async
         assert process.returncode is None, log.read_text()
         if sends == "nginx":
             return (path / "pid").exists()
-        return {"redis", "browsers"} <= set(re.findall(r"server (\w+)/node1 succeeded", log.read_text()))
+        return {"redis", "listeners"} <= set(re.findall(r"server (\w+)/node1 succeeded", log.read_text()))
 
     with log.open("wb") as output:
         process = await asyncio.create_subprocess_exec(
@@ -181,7 +182,7 @@ async def test_clients_keep_their_addresses(tmp_path: Path, program: str, kind: 
         sealed = {"ssl": True, "ssl_ca_certs": authority.ca} if authority else {}
         async with redis.Redis(host="127.0.0.1", port=server.resp_port, password="secret", **sealed) as operator:
             for sends in ("send-proxy", TLVS) if program == "haproxy" else ("nginx",):
-                async with balancer(tmp_path, sends, server, has_tls) as (resp_port, http_port):
+                async with balancer(tmp_path, sends, server) as (resp_port, http_port):
                     await check_redis_client(resp_port, tls, operator)
                     await check_browser(http_port, tls, node)
         assert not re.search("handshake failed|PROXY protocol", server.log_text()), "health checks are not logged"

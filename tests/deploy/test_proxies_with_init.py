@@ -9,14 +9,8 @@ from tests.deploy.test_init import Terminal, commands_in, wait_for_nodes
 from tests.kit.deadlines import deadline
 from tests.kit.ports import free_port_range
 from tests.kit.proxies import PRINTED_SAMPLES, http_proxy
-from tests.kit.waiting import until
 
 pytestmark = pytest.mark.full
-
-
-async def until_haproxy_has_no_nodes(path):
-    """HAProxy starts with all nodes up. When a node's first check fails, it aborts that node's GET requests."""
-    await until(lambda: "'listeners' has no server available" in (path / "output.log").read_text(), "the checks fail")
 
 
 async def test_each_proxy_reaches_the_node_only_with_the_clusters_ca(tmp_path, monkeypatch):
@@ -34,6 +28,4 @@ async def test_each_proxy_reaches_the_node_only_with_the_clusters_ca(tmp_path, m
                     http_proxy(sample, tmp_path / f"{name}-{cluster}", [base + 1] * 3) as proxy,
                     httpx2.AsyncClient(verify=False, timeout=deadline(30)) as client,
                 ):
-                    if (name, cluster) == ("haproxy", "other"):
-                        await until_haproxy_has_no_nodes(tmp_path / f"{name}-{cluster}")
                     assert (await client.get(f"{proxy.url}/up")).status_code in statuses, (name, cluster)

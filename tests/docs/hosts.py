@@ -10,7 +10,9 @@ import re
 import shlex
 import shutil
 import signal
-from contextlib import suppress
+import subprocess
+import sys
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from tests.deploy.containers import children_of
@@ -27,6 +29,17 @@ _PROGRAMS = {
     "sudo": '[ "$1" = -u ] && shift 2\nexec "$@"',
     "scp": 'host=${!#}; number=${host##*.}\nexec cp -rp "${@:2:$#-2}" "$HOME/../bus-${number%:}"',
 }
+# It ends when its input closes. The last process is nsenter, which stops itself when its child stops.
+_THROTTLE = """
+import os, select, signal, sys
+period_s, share, pids = 0.05, float(sys.argv[1]), [int(pid) for pid in sys.argv[2:]]
+while not select.select([sys.stdin], [], [], period_s * share)[0]:
+    for pid in pids[:-1]:
+        os.kill(pid, signal.SIGSTOP)
+    select.select([], [], [], period_s * (1 - share))
+    for pid in pids:
+        os.kill(pid, signal.SIGCONT)
+"""
 
 
 class Host(Machine):
@@ -63,21 +76,32 @@ class Host(Machine):
         """Runs a block in one shell."""
         return self._spawn(text).finish()
 
-    def signal(self, service, number):
-        """Signals all processes of a service, as a failure of the whole host would affect them."""
+    def processes(self, service):
         pids = children_of(self.services[service].pid)
         for pid in pids:
             pids += children_of(pid)
-        for pid in reversed(pids):
+        return pids
+
+    def signal(self, service, number):
+        """Signals all processes of a service, as a failure of the whole host would affect them."""
+        for pid in reversed(self.processes(service)):
             os.kill(pid, number)
         if number == signal.SIGCONT:  # nsenter stops itself when its child stops
             os.kill(self.services[service].pid, number)
         if number == signal.SIGKILL:
             self.services.pop(service).finish(codes=range(-64, 256))
 
+    @contextmanager
+    def cpu_quota(self, service, share):
+        """Lets a service run for only this share of the time, as a cgroup would, but without needing root."""
+        pids = [*self.processes(service), self.services[service].pid]
+        command = [sys.executable, "-c", _THROTTLE, str(share), *map(str, pids)]
+        with subprocess.Popen(command, stdin=subprocess.PIPE):
+            yield
+
     def _systemctl(self, verb, *services):
         for service in services:
-            if verb == "reload-or-restart" and service in self.services:
+            if verb.startswith("reload") and service in self.services:
                 self.services[service].send(signal.SIGUSR2 if service == "haproxy" else signal.SIGHUP)
                 continue
             if verb == "kill":

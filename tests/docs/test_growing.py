@@ -93,9 +93,10 @@ class Front:
         sample = HTTP_SAMPLES["haproxy"]
         backends = "backend listeners" + sample.text().partition("\nbackend listeners")[2]
         second = backends.replace("listeners", "second-listeners").replace("backend riverbus", "backend second")
+        second = second.replace("backend newcomers", "backend second-newcomers")
         added = f"backend moving\n{second.replace('10.0.0.', '10.0.1.')}\n"
         sample = sample.edited(backends, f"{backends}\n{added}")
-        sample = sample.edited("    use_backend listeners", f"{inserted}    use_backend listeners")
+        sample = sample.edited("    use_backend newcomers", f"{inserted}    use_backend newcomers")
         async with running_proxy(sample, self.path / "proxy", self.addresses, self.proxy) as self.proxy:
             yield
 

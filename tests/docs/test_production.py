@@ -117,6 +117,7 @@ class Production:
         *self.nodes, self.front, self.edges, self.desk = hosts
 
     def build(self):
+        """Returns the settings of the app that the guide adds."""
         desk, front = self.desk, self.front
         desk.environment.install("pip install redis")
         desk.write("bucket.py", S3)
@@ -139,7 +140,7 @@ class Production:
         password = (desk.home / "riverbus-cluster/client/shop-password").read_text().strip()
         desk.variables |= {"NODE_EXTRA_CA_CERTS": "public.pem", "REDIS_PASSWORD": password}
         desk.retry("curl -s --cacert public.pem https://bus.example.com/up", "OK")
-        return Site(desk, printed, has_redis=True)
+        return printed
 
     def wait_until_healthy(self):
         for number in (1, 2, 3):
@@ -154,14 +155,15 @@ class Production:
         eventually(are_all_up, f"Prometheus scrapes {count} processes")
         assert '"alerting"' in self.front.run("curl -s http://localhost:9090/api/v1/rules")
 
+    def connections(self, node, port):
+        """Returns HAProxy's ends of its lasting connections to a port of this node."""
+        command = f"ss -Htn state established dst 10.0.0.4 sport {port}"
+        first, second = (set(re.findall(r"10\.0\.0\.4:\d+", node.run(command))) for _ in range(2))
+        return first & second
+
     def busiest(self):
         """Returns the node at which a failure affects the most clients of both protocols."""
-
-        def load(node):
-            connections = node.run("ss -Htn state established dst 10.0.0.4")
-            return connections.count(":6001 ") * connections.count(":6380 ")
-
-        return max(self.nodes, key=load)
+        return max(self.nodes, key=lambda node: len(self.connections(node, 6001)) * len(self.connections(node, 6380)))
 
     def deploy(self):
         for node in self.nodes:
@@ -199,7 +201,7 @@ class Production:
 def test_clients_survive_a_deploy_a_kill_a_freeze_dropped_packets_a_lost_disk_and_a_restore(tmp_path):
     with machines(tmp_path, 6, Host) as hosts:
         production = Production(hosts)
-        shop = production.build()
+        shop = Site(production.desk, production.build(), has_redis=True)
         shop.assert_nothing_is_lost("the start")
 
         production.deploy()
@@ -224,6 +226,16 @@ def test_clients_survive_a_deploy_a_kill_a_freeze_dropped_packets_a_lost_disk_an
         node.run("iptables -A INPUT -j DROP\niptables -A OUTPUT -j DROP")
         shop.assert_nothing_is_lost("dropped packets")
         node.run("iptables -F")
+        production.wait_until_healthy()
+
+        node = production.busiest()
+        subscribers = production.connections(node, 6380)
+        production.front.run(inline("production", "reload haproxy"))
+        shop.assert_nothing_is_lost("a reload")
+        assert production.connections(node, 6380) >= subscribers, "a reload disconnects nobody"
+        node.signal("riverbus", signal.SIGSTOP)
+        shop.assert_nothing_is_lost("a freeze after a reload")
+        node.signal("riverbus", signal.SIGCONT)
         production.wait_until_healthy()
 
         first, second, _ = production.nodes

@@ -16,6 +16,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from riverbus.runtime.provision.proxy import haproxy_scripts
 from tests.kit.launcher import die_with_parent
 from tests.kit.ports import free_ports
 from tests.kit.programs import need
@@ -94,9 +95,9 @@ HTTP_SAMPLES = {
 # With the edits that the manual advises for a balancer on the nodes' machine, and for nodes without TLS.
 TCP_SAMPLES = {
     "nginx-tcp": Sample("nginx", "deploy/balancers/nginx.conf").edited("stream {", f"stream {{ proxy_bind {BALANCER};"),
-    "haproxy-tcp": Sample("haproxy", "deploy/balancers/haproxy.cfg")
-    .edited("send-proxy-v2", f"send-proxy-v2 source {BALANCER}")
-    .edited("default-server check-ssl verify none", ""),
+    "haproxy-tcp": Sample("haproxy", "deploy/balancers/haproxy.cfg").edited(
+        "send-proxy-v2", f"send-proxy-v2 source {BALANCER}"
+    ),
 }
 REDIS_SAMPLE = Sample("haproxy", "docs/use/redis-clients.md")
 
@@ -136,6 +137,8 @@ async def running_proxy(
     need(program)
     proxy, text = localized(sample, path, addresses, replaces.ports if replaces else {})
     (path / "config").write_text(_completed(sample.program, text))
+    for name, script in haproxy_scripts().items():
+        (path / name).write_bytes(script)
     output = path / "output.log"
     with output.open("wb") as log:
         process = await asyncio.create_subprocess_exec(

@@ -10,6 +10,7 @@ import pytest
 from riverbus.client import dialer
 from riverbus.client.address import parse_url
 from riverbus.client.commander import randomized
+from tests.kit.waiting import keep_up
 
 
 @pytest.mark.virtual_time
@@ -20,7 +21,7 @@ async def test_attempts_get_more_time_once_a_node_has_repeatedly_answered_too_la
         answering.add(asyncio.current_task())
         with suppress(ConnectionError):
             await reader.read(1)
-            await asyncio.sleep(delay_s)
+            await keep_up("the node is busy", delay_s)
             writer.write(b"%0\r\n")
             await reader.read()
         writer.close()

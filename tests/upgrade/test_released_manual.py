@@ -14,7 +14,7 @@ from riverbus.runtime.config import config
 from tests.docs import test_snippets, test_tutorial
 from tests.docs.guides import ROOT, fenced
 from tests.docs.tutorial import TUTORIAL
-from tests.upgrade.released import extract
+from tests.upgrade.released import COMMIT, extract
 from tools.reference import GENERATORS, render
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("git")]
@@ -46,8 +46,8 @@ def samples(release):
 
 
 def without_upgrade_step(names):
-    """Returns the names that the newest section of the changelog does not show as code."""
-    newest = (ROOT / "CHANGELOG.md").read_text().split("\n## ")[1]
+    """Returns the names that the changelog's sections after the previous release do not show as code."""
+    newest = (ROOT / "CHANGELOG.md").read_text().partition(f"commit {COMMIT})")[0]
     code = " ".join(re.findall(r"`([^`]+)`", newest))
     return sorted(name for name in names if not re.search(rf"(?<![\w-]){re.escape(name)}(?![\w-])", code))
 
@@ -159,7 +159,7 @@ def test_the_names_in_the_reference_exist(release, page, names_in):
 
 def test_only_a_whole_name_counts_as_an_upgrade_step(tmp_path, monkeypatch):
     (tmp_path / "CHANGELOG.md").write_text(
-        "# Changelog\n## 2\nDrop `App.gone` and `--old-flag`, not b.\n## 1\n`past`\n"
+        f"# Changelog\n## 2\nDrop `App.gone` and `--old-flag`, not b.\n## 1 (commit {COMMIT})\n`past`\n"
     )
     monkeypatch.setitem(globals(), "ROOT", tmp_path)
     assert without_upgrade_step(["gone", "--old-flag", "--old", "go", "b", "past"]) == ["--old", "b", "go", "past"]

@@ -36,7 +36,7 @@ from riverbus.runtime.provision.authority import (
 from riverbus.runtime.provision.inherited import Inherited
 from riverbus.runtime.provision.layout import Layout, Member
 from riverbus.runtime.provision.monitoring import prometheus_config
-from riverbus.runtime.provision.proxy import haproxy_config
+from riverbus.runtime.provision.proxy import haproxy_config, haproxy_scripts
 from riverbus.text_files import read_text
 
 Folder = dict[str, bytes]
@@ -162,7 +162,8 @@ def _companions(
 ) -> dict[str, Folder]:
     """Returns the folders for HAProxy and Prometheus. If there are edges, the proxy sends all clients to them."""
     return {
-        "haproxy": {"haproxy.cfg": (_GENERATED + haproxy_config(edges or nodes)).encode(), "ca.pem": authority.pem},
+        "haproxy": {"haproxy.cfg": (_GENERATED + haproxy_config(edges or nodes)).encode(), "ca.pem": authority.pem}
+        | haproxy_scripts(),
         "prometheus": {
             "prometheus.yml": (_GENERATED + prometheus_config([*nodes, *edges])).encode(),
             "riverbus-ca.pem": authority.pem,

@@ -1,0 +1,1 @@
+../../src/riverbus/runtime/provision/reloads.lua
