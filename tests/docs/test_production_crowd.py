@@ -17,8 +17,9 @@ CPU_SHARE = 0.1
 # The guide's page without `resumable`, whose random delays would spread the crowd. Browsers arrive 20 at a time.
 CROWD = """
 import tls from "node:tls";
-const secureContext = tls.createSecureContext(), connect = tls.connect; // Node.js would load its CAs for each browser
-tls.connect = (port, host, options) => connect(port, host, { ...options, secureContext });
+// One context with the curve that browsers use, or Node.js would be slower than the throttled nodes.
+const secureContext = tls.createSecureContext({ ecdhCurve: "X25519" }), connect = tls.connect;
+tls.connect = (options, onConnect) => connect({ ...options, secureContext }, onConnect);
 
 let arrivals = 0;
 function arrive() {
@@ -40,7 +41,7 @@ import { Agent } from "node:https";
 import { setTimeout as pause } from "node:timers/promises";
 const pusher = new Pusher({ appId: APP_ID, key: KEY, secret: SECRET, host: HOST, useTLS: true, agent: new Agent() });
 for (let number = 0; number < 3000; number++) {
-  await pusher.trigger("audit", "paid", {}).then(() => console.log("published"), (error) => console.log("failed", error));
+  console.log(await pusher.trigger("audit", "paid", {}).then(() => "published", (error) => `failed: ${error}`));
   await pause(100);
 }
 """
@@ -66,7 +67,7 @@ def test_only_the_browsers_of_a_killed_node_reconnect_and_publishes_continue(tmp
         assert sum(map(len, before.values())) >= BROWSERS
 
         def is_follower(node):
-            return "follower" in node.run(f"{test_production.ADMIN} status")
+            return "follower" in node.run(f"{test_production.ADMIN} status --data /var/lib/riverbus")
 
         victim = max(filter(is_follower, production.nodes), key=lambda node: len(before[node]))
         survivors = [node for node in production.nodes if node is not victim]

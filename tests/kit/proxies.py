@@ -83,7 +83,7 @@ TLS_SAMPLES = {
     "nginx": PRINTED_SAMPLES["nginx"].edited("proxy_ssl_", "# proxy-ssl-").edited("https://", "http://"),
     "haproxy": PRINTED_SAMPLES["haproxy"]
     .edited(f"default-server verify required ca-file {_CA}", "")
-    .edited("default-server ssl", "default-server"),
+    .edited("default-server ssl ", "default-server "),
     "caddy": PRINTED_SAMPLES["caddy"].edited("tls_", "# tls_"),
 }
 # The same without any TLS, for clients that would not trust a test's certificate.

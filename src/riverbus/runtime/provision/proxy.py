@@ -46,6 +46,7 @@ defaults
 frontend browsers
     bind :443 ssl crt /etc/ssl/riverbus/both.pem alpn h2,http/1.1
     option forwardfor
+    option idle-close-on-response  # a reload must not close a backend's connection under its next publish
     log stdout format raw local0
     log-format "%ci [%tr] %HM %HPO %ST %B %s"
 
