@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-import shutil
 import socket
 import ssl
 from collections.abc import AsyncIterator
@@ -17,6 +16,7 @@ import pytest
 import redis.asyncio as redis
 from websockets.asyncio.client import connect
 
+from riverbus.runtime.provision.proxy import haproxy_scripts
 from tests.kit.cluster import Cluster, Node, make_cluster, supervised
 from tests.kit.deadlines import within
 from tests.kit.edges import home_of, new_edge, take_edges
@@ -91,7 +91,7 @@ async def balancer(path: Path, sends: str, server: Node) -> AsyncIterator[list[i
         text = (FILES / "haproxy.cfg").read_text().replace("send-proxy-v2", f"{sends} source {BALANCER}")
         text = text.replace("defaults\n", "defaults\nlog stdout format raw local0\noption log-health-checks\n")
         text = text.replace("fall 2", "fall 1000")  # a busy machine must not cut the test's clients off
-        shutil.copy(FILES / "reloads.lua", path)
+        (path / "reloads.lua").write_bytes(haproxy_scripts()["reloads.lua"])
         command = HAPROXY, "-db", "-f", file
     text = re.sub(r".*10\.0\.0\.[23]:.*\n", "", text)
     text = re.sub(r":?\b(6379|443)\b", lambda found: f"127.0.0.1:{ports[found[1] == '443']}", text)

@@ -12,7 +12,7 @@ local TIMEOUT_S = 1
 local FAILURES_MAX = 2
 local LASTING = { "listeners", "newcomers", "redis" }
 -- A configuration that uses the PROXY protocol sets this variable to the header for checks.
-local REQUEST = (os.getenv("RIVERBUS_CHECK_HEADER") or "") .. "GET /ready HTTP/1.0\r\n\r\n"
+local REQUEST = (os.getenv("PROXY_CHECK_HEADER") or "") .. "GET /ready HTTP/1.0\r\n\r\n"
 
 local function now_s()
     local now = core.now()

@@ -1,1 +1,0 @@
-../../src/riverbus/runtime/provision/reloads.lua
