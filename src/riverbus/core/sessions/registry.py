@@ -52,7 +52,7 @@ from riverbus.core.delivery.reports import NodeReport
 from riverbus.core.delivery.subscriber import Delivery, Subscriber
 from riverbus.core.loop.cold_reads import ColdReads
 from riverbus.core.loop.steps import Task
-from riverbus.core.model.counters import CLIENTS_MEMORY, NODE_UNFIT
+from riverbus.core.model.counters import ACCESS_UNCONFIRMED, CLIENTS_MEMORY, NODE_UNFIT
 from riverbus.core.model.eviction import NO_TOUCH
 from riverbus.core.model.refusals import CLIENTS_MEMORY_FULL, PIPELINE_TOO_LARGE
 from riverbus.core.model.request_budget import RequestBudget
@@ -205,7 +205,8 @@ class Registry(Delivery):
         self.confirmations = Confirmations(
             self, self.ask_node, self.cluster_broadcast, self.gateways, self.access_lease, others
         )
-        self.stored_users = StoredUsers(self)
+        self.stored_users = StoredUsers(lambda: self.users, self.access_lease)
+        self.access_lease.users.append(self)
         Clients(self, self).add_reports()
 
     def is_gone(self, id_: int) -> bool:
@@ -467,6 +468,31 @@ class Registry(Delivery):
             elif is_open:
                 session.log_in(DEFAULT)
         self.on_users_changed()
+
+    def on_lease_lapsed(self) -> None:
+        """Stops serving the users that may have changed without this process's knowledge (stored_users.py)."""
+        view = self.backend.view
+        has_other_sources = len(view.shards) > 1 or view.has_special_rules  # such as durability `none`
+        for session in self.by_id.values():
+            if not session.is_authenticated or not self.users.is_stored(session.user):
+                continue
+            is_listening = session.is_subscriber or session.blocked_read is not None
+            if (is_listening and has_other_sources) or session in self.monitors:
+                session.withhold_output()
+            if not session.awaits_lease:
+                session.awaits_lease = True
+                session.pipeline.update_ordinary()
+
+    def on_lease_regained(self) -> None:
+        withheld = [session for session in self.by_id.values() if session.is_withheld]
+        for session in withheld:
+            session.release_output()
+        if any(session.blocked_read is not None for session in withheld):
+            self.blocked.wake_all()
+
+    def on_lease_lost(self) -> None:
+        for session in [session for session in self.by_id.values() if session.is_withheld]:
+            session.disconnect(ACCESS_UNCONFIRMED)
 
     def unbatch(self) -> None:
         """Moves all batched commands in flight to their pipelines, where their permissions can be checked again."""
