@@ -79,8 +79,8 @@ RIVERBUS = replace(failures.SYSTEMS["riverbus-plain"], title="Riverbus")
 CENTRIFUGO = failures.SYSTEMS["centrifugo"]
 SYSTEMS = {"riverbus": RIVERBUS, "centrifugo": CENTRIFUGO}
 SCENARIOS = {
-    "kill": Scenario("A server is killed", partial(_fail_one, kill)),
-    "freeze": Scenario("A server freezes", partial(_fail_one, freeze)),
+    "kill": Scenario("One server is killed", partial(_fail_one, kill)),
+    "freeze": Scenario("One server freezes", partial(_fail_one, freeze)),
     "restart": Scenario("All servers restart in turn", _restart_in_turn),
     "start": Scenario("All servers start at once", _start_everything),
     "edge": Scenario("An edge is killed", partial(_fail_one, kill), edges=3),
