@@ -97,6 +97,7 @@ async def test_pages_that_come_at_once_are_accepted_in_few_turns_and_greeted_ove
 ) -> None:
     """uvloop alone accepts one a turn: a busy node took 100 a second, and then heard all of them in one turn."""
     monkeypatch.setattr(limits, "WEB_TURN_S", 0.0)
+    monkeypatch.setattr(limits, "HTTP_ACCEPTS", MANY // 3)
     async with serving() as front:
         host, port = front.address
         clients = [socket.create_connection((host, port)) for _ in range(MANY)]

@@ -293,10 +293,10 @@ async def test_a_node_that_stops_sends_its_pages_away_one_after_the_other_and_ta
 
 async def test_a_node_that_stops_answers_over_kept_connections_and_ends_them() -> None:
     """Pages are refused in a way that lets them come back: an `EventSource` gives up for good after a status of 503."""
-    request = "GET {} HTTP/1.1\r\nhost: localhost\r\n{}\r\n"
     websocket = "upgrade: websocket\r\nconnection: upgrade\r\nsec-websocket-version: 13\r\n"
     websocket += "sec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\n"
     async with within(30), serving() as front:
+        request = f"GET {{}} HTTP/1.1\r\nhost: {front.address}\r\n{{}}\r\n"  # without the port, it would be a proxy
         kept = [await asyncio.open_connection(*front.address) for _ in range(4)]
         for reader, writer in kept:
             writer.write(request.format("/", "").encode())
