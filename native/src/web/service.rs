@@ -75,7 +75,7 @@ impl HttpService {
         for (request, status, lines, body) in &answers {
             let (mut request, size) = (request.borrow_mut(), body.as_bytes().len());
             let mut bytes = slf.borrow_mut().encode(&mut request, *status, lines, Some(size))?;
-            let body = Some(body).filter(|_| has_body(*status) && !request.is_head);
+            let body = (has_body(*status) && !request.is_head).then_some(body);
             let large_body = body.filter(|_| size > JOINED_BYTES_MAX);
             bytes.extend(body.filter(|_| large_body.is_none()).map_or(&[][..], |body| body.as_bytes()));
             encoded.push((bytes, large_body));
