@@ -46,6 +46,7 @@ class Host(Machine):
     def __init__(self, *arguments):
         super().__init__(*arguments)
         self.services = {}
+        self._stopping = set()  # after `systemctl kill`
         etc = self.home / "etc"
         (etc / "riverbus").rmdir()
         for folder in ("etc/ssl", "etc/haproxy", "etc/prometheus", "etc/systemd/system", "bin"):
@@ -105,6 +106,7 @@ class Host(Machine):
                 self.services[service].send(signal.SIGUSR2 if service == "haproxy" else signal.SIGHUP)
                 continue
             if verb == "kill":
+                self._stopping.add(self.services[service])
                 self.signal(service, signal.SIGTERM)
                 self.run("sleep 0.2")  # as `sudo systemctl` takes a moment; two pending signals would count as one
                 continue
@@ -112,7 +114,9 @@ class Host(Machine):
                 job = self.services.pop(service)
                 with suppress(ValueError, FileNotFoundError, ProcessLookupError):  # it has already ended
                     job.send(signal.SIGTERM)
-                job.finish(codes=range(-64, 256) if service in _PACKAGED else (0,))
+                # A second SIGTERM can arrive while Python exits, without its handlers. systemd counts that as success.
+                clean = (0, -signal.SIGTERM, 128 + signal.SIGTERM) if job in self._stopping else (0,)
+                job.finish(codes=range(-64, 256) if service in _PACKAGED else clean)
             if verb != "stop" and service not in self.services:
                 self.services[service] = self.start(_PACKAGED.get(service) or self._command_of(service))
 
