@@ -29,16 +29,25 @@ _PROGRAMS = {
     "sudo": '[ "$1" = -u ] && shift 2\nexec "$@"',
     "scp": 'host=${!#}; number=${host##*.}\nexec cp -rp "${@:2:$#-2}" "$HOME/../bus-${number%:}"',
 }
+# Stops processes while they have used more than their share of CPU time, so that a busy machine does not slow them twice.
 # It ends when its input closes. The last process is nsenter, which stops itself when its child stops.
 _THROTTLE = """
-import os, select, signal, sys
-period_s, share, pids = 0.05, float(sys.argv[1]), [int(pid) for pid in sys.argv[2:]]
-while not select.select([sys.stdin], [], [], period_s * share)[0]:
-    for pid in pids[:-1]:
-        os.kill(pid, signal.SIGSTOP)
-    select.select([], [], [], period_s * (1 - share))
-    for pid in pids:
-        os.kill(pid, signal.SIGCONT)
+import os, select, signal, sys, time
+share, pids = float(sys.argv[1]), [int(pid) for pid in sys.argv[2:]]
+
+def excess_s():
+    used_ns = sum(int(open(f"/proc/{pid}/schedstat").read().split()[0]) for pid in pids)
+    return used_ns / 1e9 - share * time.monotonic()
+
+allowed_s = excess_s()
+while not select.select([sys.stdin], [], [], 0.01)[0]:
+    allowed_s = min(allowed_s, excess_s() + 0.01)  # idle time earns little credit
+    if (debt_s := excess_s() - allowed_s) > 0:
+        for pid in pids[:-1]:
+            os.kill(pid, signal.SIGSTOP)
+        select.select([], [], [], min(debt_s / share, 0.1))
+        for pid in pids:
+            os.kill(pid, signal.SIGCONT)
 """
 
 
@@ -94,7 +103,7 @@ class Host(Machine):
 
     @contextmanager
     def cpu_quota(self, service, share):
-        """Lets a service run for only this share of the time, as a cgroup would, but without needing root."""
+        """Limits a service to this share of one core, as a cgroup would, but without needing root."""
         pids = [*self.processes(service), self.services[service].pid]
         command = [sys.executable, "-c", _THROTTLE, str(share), *map(str, pids)]
         with subprocess.Popen(command, stdin=subprocess.PIPE):

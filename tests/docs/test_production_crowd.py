@@ -13,7 +13,7 @@ from tests.docs.test_production import Production
 pytestmark = test_production.pytestmark
 
 BROWSERS = 1800
-CPU_SHARE = 0.1
+CPU_SHARE = 0.2
 # The guide's page without `resumable`, whose random delays would spread the crowd. Browsers arrive 20 at a time.
 CROWD = """
 import tls from "node:tls";
