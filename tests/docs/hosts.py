@@ -29,7 +29,7 @@ _PROGRAMS = {
     "sudo": '[ "$1" = -u ] && shift 2\nexec "$@"',
     "scp": 'host=${!#}; number=${host##*.}\nexec cp -rp "${@:2:$#-2}" "$HOME/../bus-${number%:}"',
 }
-# Stops processes while they have used more than their share of CPU time, so that a busy machine does not slow them twice.
+# Stops processes while they have exceeded their share of CPU time, so that a busy machine does not slow them twice.
 # It ends when its input closes. The last process is nsenter, which stops itself when its child stops.
 _THROTTLE = """
 import os, select, signal, sys, time
