@@ -127,8 +127,7 @@ class GatewayDriver(Process):
         redis = self.loop.create_task(send_away(self.clients, others, self.config.resp))
         draining: list[Awaitable[None]] = [redis]
         if others is None or others():
-            http = self.config.http
-            draining.append(self.pusher.send_away(http.drain / 1000, http.drain_delay / 1000, redis))
+            draining.append(self.pusher.drain(self.config, redis))
         await asyncio.gather(*draining)
 
     async def close(self) -> None:

@@ -316,8 +316,7 @@ class Node(AdminNode):
         redis = self.loop.create_task(send_away(self.clients, lambda: self._other_addresses(engine), self.config.resp))
         draining: list[Awaitable[None]] = [redis]
         if self.pusher is not None and self._other_addresses(engine):
-            http = self.config.http
-            draining.append(self.pusher.send_away(http.drain / 1000, http.drain_delay / 1000, redis))
+            draining.append(self.pusher.drain(self.config, redis))
             draining.append(self._edges.send_away())
         if self.workers is not None:
             draining.append(self.workers.drain(lambda: self._other_addresses(engine)))

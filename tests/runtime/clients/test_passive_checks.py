@@ -12,6 +12,7 @@ import pytest
 from riverbus.runtime.clients.passive_checks import POLLED_S_MAX, POLLED_S_MIN, PortSwitch
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.listening import listen_at_first
+from riverbus.runtime.pusher.drain import Period
 from tests.kit.deadlines import within
 from tests.kit.ports import free_ports
 from tests.kit.proxies import is_listening
@@ -104,7 +105,7 @@ async def test_the_port_stays_open_for_direct_clients():
 async def test_a_draining_process_hangs_up_on_proxied_browsers_and_still_takes_writes():
     async with within(20), streaming() as front, front.page(path=f"/app/{APP.key}") as page:
         redis_drain = asyncio.get_running_loop().create_future()
-        draining = asyncio.create_task(front.server.send_away(0, 0.01, redis_drain))
+        draining = asyncio.create_task(front.server.send_away(Period(0, 0), 0.01, redis_drain))
         await page.wait_closed()
         with pytest.raises(httpx2.TransportError):
             await front.client.get(f"/sse/{APP.key}/news", headers=FORWARDED)

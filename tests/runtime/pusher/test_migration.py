@@ -8,6 +8,7 @@ import json
 import pytest
 
 from riverbus.messages.pusher import App
+from riverbus.runtime.pusher.drain import Period
 from tests.kit.deadlines import within
 from tests.runtime.pusher import edges
 from tests.runtime.pusher.serving import Backend, serving
@@ -61,7 +62,7 @@ async def test_a_draining_node_waits_for_the_next_request_of_a_kept_connection(m
     monkeypatch.setattr("riverbus.runtime.pusher.server._IDLE_S", 3600)
     async with within(30), edges.serving(SHOP) as front:
         await front.client.get("/up")
-        leaving = asyncio.create_task(front.server.send_away(3600))
+        leaving = asyncio.create_task(front.server.send_away(Period(3600, 3600)))
         await asyncio.wait([leaving], timeout=0.05)
         assert not leaving.done()
         answer = await front.client.get("/up")
@@ -72,7 +73,7 @@ async def test_a_draining_node_waits_for_the_next_request_of_a_kept_connection(m
 async def test_a_draining_node_is_not_ready() -> None:
     async with within(30), edges.serving(SHOP) as front:
         assert (await front.client.get("/ready")).status_code == 200
-        await front.server.send_away(0)
+        await front.server.send_away(Period(0, 0))
         assert (await front.client.get("/ready")).status_code == 503
 
 

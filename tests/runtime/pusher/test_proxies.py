@@ -15,6 +15,7 @@ from websockets.asyncio.client import connect
 
 from riverbus.core.engine import Engine
 from riverbus.messages.pusher import App
+from riverbus.runtime.pusher.drain import Period
 from tests.kit.deadlines import within
 from tests.kit.proxies import HTTP_SAMPLES, http_proxy
 from tests.kit.waiting import until
@@ -29,7 +30,7 @@ BROWSER = "127.0.0.9"
 @pytest.mark.full
 async def test_pages_come_back_through_the_proxy_while_nodes_stop(name: str, tmp_path: Path) -> None:
     async def stop(front: Front) -> None:
-        await front.server.send_away(0)
+        await front.server.send_away(Period(0, 0))
         await front.server.close()
 
     def is_here(front: Front) -> bool:
@@ -118,7 +119,7 @@ async def test_with_a_drain_delay_the_port_answers_checks_until_the_last_browser
         front = await stack.enter_async_context(serving(APP))
         for _ in range(2):
             await stack.enter_async_context(connect(f"ws://{front.address}/app/key"))
-        leaving = asyncio.create_task(front.server.send_away(drain_s=1, delay_s=0.01))
+        leaving = asyncio.create_task(front.server.send_away(Period(1, 1), delay_s=0.01))
         await until(lambda: len(front.server.pusher.sessions) < 2, "the first browser leaves")
         assert bool(front.server.pusher.sessions) != front.server.http.service.is_draining
         assert front.server.is_about_to_drain

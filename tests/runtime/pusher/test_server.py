@@ -18,6 +18,7 @@ from riverbus.core.pusher.signatures import sign
 from riverbus.messages.pusher import App
 from riverbus.runtime.config.apps import BUILT_IN
 from riverbus.runtime.descriptors import descriptor_budget
+from riverbus.runtime.pusher.drain import Period
 from tests.kit.deadlines import within
 from tests.kit.waiting import until
 from tests.runtime.pusher.edges import Front, serving
@@ -281,7 +282,7 @@ async def test_a_node_that_stops_sends_its_pages_away_one_after_the_other_and_ta
         for _ in pages:
             await opened.acquire()
         began = loop.time()
-        leaving = asyncio.create_task(front.server.send_away(0.5))
+        leaving = asyncio.create_task(front.server.send_away(Period(0.5, 0.5)))
         await asyncio.sleep(0)
         with pytest.raises(OSError):
             await asyncio.open_connection(*front.address)
@@ -303,7 +304,7 @@ async def test_a_node_that_stops_answers_over_kept_connections_and_ends_them() -
             head = await reader.readuntil(b"\r\n\r\n")
             assert b"connection: close" not in head
             await reader.readexactly(int(head.partition(b"content-length: ")[2].split()[0]))
-        await front.server.send_away(0)
+        await front.server.send_away(Period(0, 0))
         asked = (("/", ""), ("/app/app-key", websocket), ("/sse/app-key/news", ""))
         for (_, writer), (path, headers) in zip(kept, asked, strict=False):
             writer.write(request.format(path, headers).encode())

@@ -8,6 +8,7 @@ import pytest
 
 from riverbus import limits
 from riverbus.commands import RevokeTokens
+from riverbus.runtime.pusher.drain import Period
 from tests.kit.virtual_time import advance
 from tests.runtime.streams.streaming import KEY, SECRET, WRITER, append, streaming, submit, token
 
@@ -76,7 +77,7 @@ async def test_a_live_batch_ends_with_its_first_result(cause, expected, within_s
         if cause == "append":
             await append(front, 1)
         elif cause == "drain":
-            await front.server.send_away(0)
+            await front.server.send_away(Period(0, 0))
         elif cause == "ban":
             await submit(front, RevokeTokens("1", "ann", front.node.engine.wall_ms() // 1000))
         assert statuses(await asyncio.wait_for(task, within_s)) == [204, expected]

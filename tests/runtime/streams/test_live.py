@@ -12,6 +12,7 @@ from riverbus import limits
 from riverbus.commands import BusClose, XAdd
 from riverbus.commands.http_streams import stream_entry
 from riverbus.core.streams.reading import PageReader
+from riverbus.runtime.pusher.drain import Period
 from riverbus.wire.streams import pages
 from tests.kit.virtual_time import advance
 from tests.runtime.pusher.serving import serving
@@ -172,7 +173,7 @@ def small_buffers(route):
 async def test_a_drain_ends_live_reads_with_their_offsets():
     async with streaming() as front, events(front) as read:
         (control, _), [poll] = await anext(read), await polling(front)
-        await front.server.send_away(0)
+        await front.server.send_away(Period(0, 0))
         assert [each async for each in read] == []
         answer = await poll
         assert (answer.status_code, answer.headers["stream-next-offset"]) == (204, control["streamNextOffset"])

@@ -273,10 +273,11 @@ class Http(_ClientPort):
         description="How long a stopping node keeps serving clients while /ready fails, so that proxies have time to "
         "stop sending traffic to it.",
     )
-    drain: Milliseconds = Field(
-        default=limits.DRAIN_MS_DEFAULT,
+    drain: Milliseconds | None = Field(
+        default=None,
         description="The period over which a stopping node disconnects its browsers, so that they reconnect to other "
-        "nodes.",
+        "nodes. If this is not set, browsers leave as fast as the other nodes admit them, which takes between 5 s and "
+        "two thirds of node.leave.",
     )
     proxies: Networks = Field(
         default=(),

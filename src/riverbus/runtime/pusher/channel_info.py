@@ -49,18 +49,19 @@ class ChannelInfo:
 
     async def connections(self, app: App) -> Attributes:
         """The app's connections in the cluster. `uncounted_nodes` names nodes and gateways that gave no count."""
+        count, uncounted = await self.count_connections(app)
+        return {"connections": count, "uncounted_nodes": uncounted} if uncounted else {"connections": count}
+
+    async def count_connections(self, app: App) -> tuple[int, list[str]]:
         core = self._core
         reports: list[NodeReport] = await self._turn.call(core.registry.ask_all, _REPORT, {"app": app.id})
         counts = {}
         for each in reports:
             with suppress(msgspec.DecodeError):  # a refusal has no JSON
                 counts[each.node] = _traffic.decode(each.json).get(app.id, AppTraffic()).connected
-        found: Attributes = {"connections": sum(counts.values())}
         uncounted = [name_of(peer) for peer in core.peer_nodes() if peer not in counts]
         uncounted += [f"{name_of(each.node)}/{gateway}" for each in reports for gateway in each.unheard]
-        if uncounted:
-            found["uncounted_nodes"] = uncounted
-        return found
+        return sum(counts.values()), uncounted
 
     async def names(self, app: App, prefix: str) -> list[str] | None:
         """The channels with a subscriber whose names begin so, in order. None if they are too many for an answer."""

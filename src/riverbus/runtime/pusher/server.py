@@ -34,6 +34,7 @@ from riverbus.messages.refusals import Cause, Reason
 from riverbus.runtime.clients.balancers import Balancers
 from riverbus.runtime.clients.passive_checks import Observation, PortSwitch, ProxyWatch, switch_ports
 from riverbus.runtime.config.added_apps import read_app
+from riverbus.runtime.config.sections import Config
 from riverbus.runtime.config.units import Address, Network
 from riverbus.runtime.descriptors import are_short
 from riverbus.runtime.http_server import HttpServer, Settings, connection_of
@@ -41,6 +42,7 @@ from riverbus.runtime.pusher import demo, dispatch, handshake, origins, refusals
 from riverbus.runtime.pusher.api import Api
 from riverbus.runtime.pusher.connection import WebConnection, receive
 from riverbus.runtime.pusher.dispatch import GET, HEALTH_CHECK, Exchange, Handler, Route, Router, Target, one_by_one
+from riverbus.runtime.pusher.drain import Period, end_gradually, period_of
 from riverbus.runtime.pusher.input_scheduler import InputScheduler
 from riverbus.runtime.pusher.jwks import JwksFetcher
 from riverbus.runtime.pusher.oversized import OversizedStarts
@@ -81,7 +83,6 @@ _HEAD_TOO_LONG = (414, 431)
 _UNAVAILABLE = (503, 504)
 _NO_ROOM = 507
 _ABOUT_S = 1.0
-_SLICE_S = 0.1  # a draining node disconnects its clients in slices, so far apart
 _IDLE_S = 1.0  # a draining node then closes idle HTTP connections; until then, it closes each after a response
 
 
@@ -178,8 +179,11 @@ class PusherServer:
         """Listens for web clients and backends, and returns the bound address. Raises OSError."""
         return await self.http.start(address, certificates, is_shared, balancers)
 
-    async def send_away(self, drain_s: float, delay_s: float = 0, redis_drain: Awaitable[None] | None = None) -> None:
-        """Stops accepting clients, and disconnects the present ones over `drain_s`. They reconnect at once.
+    async def drain(self, config: Config, redis_drain: Awaitable[None]) -> None:
+        await self.send_away(period_of(config, len(self.pusher.sessions)), config.http.drain_delay / 1000, redis_drain)
+
+    async def send_away(self, period: Period, delay_s: float = 0, redis_drain: Awaitable[None] | None = None) -> None:
+        """Stops accepting clients, and disconnects the present ones over `period`. They reconnect at once.
 
         A `delay_s` means that a proxy polls /ready. The check then fails for that long first, because a proxy may not
         repeat a POST that has met a closing port. The port also stays open until the browsers have left and
@@ -188,26 +192,24 @@ class PusherServer:
         if delay_s:
             self.is_about_to_drain = True
             await asyncio.sleep(delay_s)
-            await self._end_gradually(drain_s)
+            await self._end_gradually(period)
             if redis_drain is not None:
                 await redis_drain
         self.http.drain()
         self._streams.end_waiting()
         self.loop.call_later(_IDLE_S, self.http.close_idle)
-        answers_until = self.loop.time() + min(drain_s, _IDLE_S)
-        await self._end_gradually(drain_s)
+        answers_until = self.loop.time() + min(period.shortest_s, _IDLE_S)
+        await self._end_gradually(period)
         # A backend's next request may be on its way, on a connection that it keeps alive.
         await self.http.wait_empty(answers_until - self.loop.time())
 
-    async def _end_gradually(self, drain_s: float) -> None:
+    async def _end_gradually(self, period: Period) -> None:
         self._is_ending_sessions = self.proxy_watch.is_due = True
-        remaining = list(self.pusher.sessions.values())
-        slices = max(1, int(drain_s / _SLICE_S))
-        size = -(-len(remaining) // slices)
-        while remaining:
-            self._end(remaining[:size])
-            del remaining[:size]
-            await asyncio.sleep(_SLICE_S if remaining else 0)
+        await end_gradually(list(self.pusher.sessions.values()), period, self._end, self._count_elsewhere)
+
+    async def _count_elsewhere(self, app: App) -> int:
+        everywhere, _ = await self.api.info.count_connections(app)
+        return everywhere - self.pusher.traffic[app.id].connected
 
     def _end(self, sessions: Sequence[WebSession]) -> None:
         self.turn.enter()
