@@ -39,7 +39,7 @@ async def test_a_socketio_server_says_why_it_does_not_hear_the_others_and_tries_
         emits = manager._listen()
         first = asyncio.ensure_future(anext(emits))
         await advance(5)
-        assert 4 <= len(caplog.messages) <= 7
+        assert 4 <= len(caplog.messages) <= 11  # each pause lasts 0.5 to 1 s
         assert caplog.messages[0].endswith(f"127.0.0.1:{port}: Connection refused")
         await nodes[0].start(port)
         await manager.listening()

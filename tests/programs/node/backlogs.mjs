@@ -8,7 +8,8 @@ const backlogs = {
   async bullmq() {
     const { Queue, Worker } = await import("bullmq");
     const queue = new Queue("kept", { connection: redis });
-    new Worker("kept", async (job) => job.data.text?.length, { connection: redis, concurrency: 100 });
+    const lockDuration = 600_000; // on a busy machine, the other programs' backlogs can take longer than the default
+    new Worker("kept", async (job) => job.data.text?.length, { connection: redis, concurrency: 100, lockDuration });
     await queue.addBulk(jobs(2500));
     await until(async () => (await queue.getCompletedCount()) === 2500);
     const kept = await queue.getCompletedCount();

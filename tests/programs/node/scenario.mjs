@@ -3,7 +3,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 const WRITES_MAX = 3000;
 const PAUSE_MS = 100;
-const PATIENCE_MS = 60_000;
+const PATIENCE_MS = 60_000 * Number(process.env.TEST_SLOWNESS ?? 1);
 
 export const given = JSON.parse(process.argv[2]);
 const address = (port) => ({ host: "127.0.0.1", port });
