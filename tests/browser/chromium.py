@@ -23,7 +23,10 @@ from tests.kit.waiting import until
 CHROMIUM = "chromium"
 _OPTIONS = (
     "--headless=new --remote-debugging-port=0 --no-sandbox --disable-gpu --no-first-run --disable-dev-shm-usage "
-    "--disable-background-networking --disable-component-update --hide-scrollbars"
+    "--disable-background-networking --disable-component-update --hide-scrollbars --disable-extensions "
+    # Even without a window, Chromium would render its own interface, which more than doubles the cost of a start.
+    "--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup,WebUIOmniboxFullPopup,InitialWebUI,"
+    "PreloadTopChromeWebUI,SpareRendererForSitePerProcess"
 )
 _NAVIGATED = ("target navigated", "context was destroyed", "Cannot find default execution context")
 
