@@ -9,7 +9,6 @@ from types import SimpleNamespace
 import pytest
 
 from riverbus.contrib.ai import pydantic_ai_model
-from tests.kit.plugin import variation
 
 ROOT = Path(__file__).parents[2]
 FRAMEWORKS = ROOT / ".venv-clients/ai"
@@ -33,12 +32,14 @@ def test_the_real_frameworks(file):
 
 
 @pytest.mark.needs(OLDEST)
+@pytest.mark.variation
 def test_the_oldest_supported_pydantic_ai():
     run_with(OLDEST, "with_any_pydantic_ai.py")
 
 
 @pytest.mark.needs(OLDEST_GUARDED)
-@pytest.mark.parametrize("file", ["with_pydantic_ai.py", variation("with_any_pydantic_ai.py")])
+@pytest.mark.variation
+@pytest.mark.parametrize("file", ["with_pydantic_ai.py", "with_any_pydantic_ai.py"])
 def test_the_oldest_pydantic_ai_whose_tool_calls_are_recorded(file):
     run_with(OLDEST_GUARDED, file)
 

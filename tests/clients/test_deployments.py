@@ -46,6 +46,7 @@ async def test_sentinel_clients_with_a_password_for_the_master_only(tmp_path):
     assert not [client.way.name for client in clients if client.lost]
 
 
+@pytest.mark.variation
 async def test_glide_and_rueidis_behind_port_mappings(tmp_path):
     """Cluster clients use each node's mapped port. The others use a proxy, which prefers the leader."""
     cluster = make_cluster(tmp_path)

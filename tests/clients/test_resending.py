@@ -50,7 +50,7 @@ async def count_during_restarts(front, restarted):
     assert await count_at(front) == int(requests)
 
 
-@pytest.mark.parametrize("workers", [0, 1])
+@pytest.mark.parametrize("workers", [0, variation(1)])
 async def test_a_lone_node_restarts(tmp_path, workers):
     async with running(tmp_path, count=1, workers=workers) as cluster:
         await count_during_restarts(cluster.node(1), cluster.nodes)

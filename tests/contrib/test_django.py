@@ -30,7 +30,7 @@ PRELOADING = "gunicorn mysite.wsgi --preload --workers 2 --bind"
 @pytest.mark.parametrize(
     ("kind", "command", "relay_count"),
     [
-        ("sqlite", PRELOADING, 2),
+        variation("sqlite", PRELOADING, 2),
         ("postgresql", PRELOADING, 2),
         variation("pgbouncer", "gunicorn mysite.wsgi --bind", 1),
         ("mariadb", "python manage.py runserver", 1),

@@ -17,6 +17,7 @@ from riverbus.copying.undoing import CHANGED_SINCE
 from tests.copying.sides import Side, after, copy, named, rewrite, stock, undo
 from tests.copying.test_command import copy as command
 from tests.copying.test_copy import LIBRARY
+from tests.core.seeds import seeds
 from tests.kit import processes
 from tests.kit.waiting import until
 
@@ -96,7 +97,7 @@ class Crash(BaseException):
     """Ends a run as a kill does: nothing more is sent to a server."""
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", seeds(6))
 async def test_random_copies_are_undone_wherever_they_are_interrupted(sides, tmp_path, monkeypatch, seed):
     async def asking(side, commands):
         nonlocal steps_left

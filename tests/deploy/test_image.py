@@ -166,6 +166,7 @@ def test_a_small_server_starts_as_three_beside_a_proxy_and_a_backend_and_moves_t
     check_move_to_three_hosts(server)
 
 
+@pytest.mark.variation
 def test_a_small_server_starts_a_relay_that_alone_has_the_databases_password(host):
     server = SmallServer(host)
     server.set(block("small-server", "outbox.yaml").replace("password@db.example.com", "hunter2@127.0.0.1"))

@@ -63,6 +63,7 @@ def test_every_command_keeps_its_flags_variables_and_help_and_erase_reads_the_ur
 
 
 @pytest.mark.usefixtures("_installed")
+@pytest.mark.variation
 def test_the_fuzzers_guide_installs_all_that_its_commands_need(tmp_path, monkeypatch):
     shutil.copy(ROOT / "examples/fuzz_interface.py", tmp_path / "stacks.py")
     monkeypatch.chdir(tmp_path)

@@ -37,6 +37,11 @@ def variation(*values):
     return pytest.param(*values, marks=pytest.mark.variation)
 
 
+def one_of(values):
+    """Returns these values as parameters, of which all but the first are variations."""
+    return [variation(value) if at else value for at, value in enumerate(values)]
+
+
 def pytest_addoption(parser):
     parser.addoption("--require-programs", action="store_true", help="fail where a missing program would skip a test")
 

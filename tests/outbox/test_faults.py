@@ -209,7 +209,7 @@ async def run_trial(path, kind, shards=1, node_program=None, breaks_servers=True
 
 @pytest.mark.parametrize(
     ("kind", "shards"),
-    [("pgbouncer", 3), ("mysql", 1), *(variation(kind, 1) for kind in ("postgresql", "mariadb", "sqlite"))],
+    [("pgbouncer", 3), *(variation(kind, 1) for kind in ("postgresql", "mysql", "mariadb", "sqlite"))],
 )
 async def test_every_screen_ends_equal_to_its_database(tmp_path, kind, shards):
     await run_trial(tmp_path, kind, shards)

@@ -16,6 +16,7 @@ from tests.kit.databases import database_server
 from tests.kit.deadlines import within
 from tests.kit.edges import with_edges
 from tests.kit.js import MODULES, link_modules
+from tests.kit.plugin import variation
 from tests.kit.waiting import until
 from tests.outbox.accounts import ACCOUNTS, CHANGE, Site
 from tests.outbox.test_faults import CONFIG, HERE, process_of
@@ -87,7 +88,7 @@ class Host:
 
 @pytest.mark.parametrize(
     ("nodes", "shards", "place", "new_events"),
-    [(1, 1, "node", 0), (1, 1, "worker", 4), (3, 3, "node", 4), (1, 1, "edge", 4)],
+    [(1, 1, "node", 0), variation(1, 1, "worker", 4), (3, 3, "node", 4), (1, 1, "edge", 4)],
 )
 async def test_resuming_pages_end_equal_to_the_restored_database(tmp_path, nodes, shards, place, new_events):
     async with AsyncExitStack() as stack:

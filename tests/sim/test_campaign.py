@@ -63,7 +63,7 @@ def publishes_evenly(seed: int) -> bool:
     return has_room and swarm.burst < 10 and not has_operators and not settles_slowly
 
 
-@pytest.mark.full
+@pytest.mark.variation
 def test_a_rate_that_is_asked_for_is_what_clients_publish_and_the_figures_say_so() -> None:
     seed = next(filter(publishes_evenly, range(2000)))
     done = riverbus(*f"sim --seed {seed} --nodes 3 --chaos 20 --rate 70 --no-faults --json".split())
@@ -85,7 +85,7 @@ def test_what_a_world_raises_is_reported_with_what_checkers_found_before(monkeyp
     assert "Traceback" in outcome.problems[-1]
 
 
-@pytest.mark.full
+@pytest.mark.variation
 def test_figures_add_up_over_seeds_whatever_the_number_of_processes() -> None:
     all_options = [Options(seed, chaos_s=2.0) for seed in (1, 2, 3)]
     alone, together = (list(run_seeds(all_options, jobs)) for jobs in (1, 2))

@@ -228,9 +228,16 @@ FULL = {
 }  # fmt: skip
 
 KINDS = QUICK | FULL
+REPETITIONS = {"minority_of_five_forgets", *(f"drawn_{part}" for part in range(2, DRAWN_PARTS))}
 
 
-@pytest.mark.parametrize("name", [*QUICK, *(pytest.param(name, marks=pytest.mark.full) for name in FULL)])
+@pytest.mark.parametrize(
+    "name",
+    [
+        *QUICK,
+        *(variation(name) if name in REPETITIONS else pytest.param(name, marks=pytest.mark.full) for name in FULL),
+    ],
+)
 def test_worlds_keep_their_promises(name: str, request: pytest.FixtureRequest) -> None:
     explore(name, KINDS[name], request.node.nodeid)
 

@@ -16,6 +16,7 @@ from riverbus.sim.planted_bugs import BUGS, PLAIN_CLUSTER
 from riverbus.sim.summary import FAULT_NAMES, Summary, failure_lines
 from riverbus.sim.world import Options, World
 from tests.cli.test_options import COMMANDS
+from tests.kit.plugin import one_of
 from tests.kit.processes import riverbus
 
 RULE = re.compile(r'"([A-Z]\d{1,2})"')
@@ -131,7 +132,7 @@ def test_the_help_names_every_planted_bug():
     assert all(name in option.help for name in BUGS)
 
 
-@pytest.mark.full
+@pytest.mark.variation
 def test_the_counters_appear_only_with_verbose_and_equal_those_of_json():
     command = "--nodes", "3", "--chaos", "2"
     counters = json.loads(sim(*command, "--json").stdout)
@@ -151,7 +152,7 @@ def test_the_report_says_when_the_time_limit_skipped_seeds():
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("name", BUGS)
+@pytest.mark.parametrize("name", one_of(BUGS))
 def test_a_planted_bug_is_found_minimized_and_replayed(name):
     found = sim("--plant", name, code=1)
     assert "the simulator detected the planted bug" in found.stdout

@@ -4,7 +4,9 @@
 NPM_CI := npm ci --no-audit --no-fund --ignore-scripts --loglevel=error
 REDIS_5 := redis==5.2.1  # for broadcaster 0.3.1, which loses its first subscriber with redis-py 8 even on Redis
 
-clients: $(addprefix $(CLIENTS)/., python queues ai ai-oldest ai-oldest-guarded node programs site vite axe chat go asynq mobile php ruby suites)  ## Install the third-party clients and applications that the full tier runs
+clients: $(addprefix $(CLIENTS)/., python queues ai node programs site vite axe chat go asynq mobile php ruby suites)  ## Install the third-party clients and applications that the full tier runs
+
+old-clients: $(addprefix $(CLIENTS)/., ai-oldest ai-oldest-guarded)  ## Install the oldest supported AI frameworks, for `make test-variations`
 
 $(CLIENTS)/.python: tests/clients/requirements.lock
 	$(PYTHON) -m venv $(CLIENTS)

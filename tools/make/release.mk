@@ -91,7 +91,7 @@ $(PEERS)/helm/bin/helm $(PEERS)/actionlint/bin/actionlint $(PEERS)/docker-compos
 	@test -n "$(MAMBA)" || { echo "$(@F) comes from conda-forge: install micromamba, mamba or conda" >&2; exit 1; }
 	$(MAMBA) create --yes --override-channels --channel conda-forge --prefix $(CURDIR)/$(PEERS)/$(@F) '$(PACKAGE_$(@F))' >/dev/null
 
-test-programs: helm mysql $(PEERS)/.valkey $(PEERS)/node/bin/node $(IMAGE_PROGRAMS) $(PYTHONS)/newest/bin/python  ## Install the servers, tools and Pythons that the full tier runs
+test-programs: helm $(PEERS)/.valkey $(PEERS)/node/bin/node $(IMAGE_PROGRAMS) $(PYTHONS)/newest/bin/python  ## Install the servers, tools and Pythons that the full tier runs
 
 helm: $(PEERS)/helm/bin/helm  ## Install Helm, for the chart's tests and `python -m tools.manifests`
 

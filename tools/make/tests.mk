@@ -23,11 +23,10 @@ test-crate: setup  ## Run the Rust tests
 	$(CARGO) test $(CARGO_FLAGS)
 
 # A test is skipped without a program that it needs. .ci/install installs those of this tier.
-# These tests wait even more than the others, so they get one more worker.
 test-full: bytecode test-crate  ## Run the Rust tests, the slower tests, and the tests that need other programs
-	$(TIER) -n $$(($(TEST_JOBS) + 1)) -m 'full and not variation and not seeded_bug and not long'
+	$(TIER) -m 'full and not variation and not seeded_bug and not long'
 
-test-variations: bytecode peers  ## Test other shard counts, databases, programs and format versions, the benchmarks and the packages
+test-variations: bytecode peers mysql old-clients  ## Test other shard counts, databases, programs and format versions, the benchmarks and the packages
 	$(TIER) -m 'variation and not seeded_bug and not long'
 
 seeded-bugs: bytecode  ## Check that the simulator finds every planted bug

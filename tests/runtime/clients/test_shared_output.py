@@ -17,6 +17,7 @@ from riverbus.limits import CLIENT_MEMORY_BYTES_MIN, KIB, MESSAGE_BYTES_MAX, MIB
 from tests.kit.cluster import READY_S, Cluster, Node, make_cluster, supervised
 from tests.kit.deadlines import deadline
 from tests.kit.edges import fronted
+from tests.kit.plugin import variation
 from tests.kit.polling import wait_readable
 from tests.runtime.certificates import Authority
 from tests.runtime.pusher.test_input_scheduler import UPGRADE
@@ -134,9 +135,14 @@ def count_receivers(site: Site, kind: str, count: int = CLIENTS) -> int:
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("has_tls", [False, True], ids=["plain", "tls"])
+@pytest.mark.full
 @pytest.mark.parametrize(
-    "place", ["node", *(pytest.param(each, marks=pytest.mark.full) for each in ("worker", "edge"))]
+    ("place", "has_tls"),
+    [
+        ("node", True),
+        ("edge", False),
+        *(variation(*each) for each in [("node", False), ("edge", True), ("worker", False), ("worker", True)]),
+    ],
 )
 async def test_all_slow_clients_receive_a_large_message(tmp_path: Path, place: str, has_tls: bool) -> None:
     kinds = ["subscribe", "pattern", "durable", "xread", "websocket", "sse", "stream"]

@@ -28,6 +28,7 @@ from riverbus.runtime.config.apps import BUILT_IN
 from riverbus.runtime.pusher.dispatch import Route
 from riverbus.runtime.streams import responses
 from tests.kit.deadlines import deadline
+from tests.kit.plugin import variation
 from tests.kit.redis_server import redis_server
 from tests.kit.waiting import pace
 from tests.runtime.pusher.edges import serving
@@ -193,7 +194,7 @@ def test_every_command_that_takes_a_name_has_a_valid_line():
 
 
 @pytest.mark.full
-@PLACES
+@pytest.mark.parametrize("place", ["node", variation("worker"), "edge"])
 async def test_no_command_shows_or_changes_the_history_of_a_forbidden_channel(tmp_path, place):
     rows = [row for row in LEAVES if row.name not in ("quit", "reset")]  # these would end the attempt
     cases = [
