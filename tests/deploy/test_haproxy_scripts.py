@@ -1,14 +1,16 @@
 """The Lua scripts of the generated HAProxy configuration, in front of stand-ins for nodes."""
 
 import asyncio
+import os
 import re
+import signal
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 import pytest
 
 from riverbus.runtime.provision.proxy import haproxy_scripts
 from tests.kit.ports import free_ports
-from tests.kit.proxies import HTTP_SAMPLES, http_proxy
+from tests.kit.proxies import HTTP_SAMPLES, http_proxy, is_listening
 from tests.kit.waiting import until
 
 pytestmark = pytest.mark.full
@@ -91,6 +93,19 @@ async def test_requests_that_get_no_response_cannot_block_other_browsers(tmp_pat
             await site.send(WEBSOCKET)
         assert b"x-node" in await site.ask(EVENT_SOURCE)
         assert (site.arrived >= 3 * WINDOW, site.accepted) == (True, 0)
+
+
+async def test_a_replaced_process_answers_the_next_publish_on_a_kept_connection(tmp_path):
+    async with site_behind(HTTP_SAMPLES["haproxy"], tmp_path) as site:
+        reader, writer = await asyncio.open_connection("127.0.0.1", site.proxy.ports[80])
+        site.callback(writer.close)
+        writer.write(PUBLISH)
+        assert b"connection: close" not in await reader.readuntil(b"\r\n\r\n")
+        os.kill(site.proxy.pid, signal.SIGUSR1)  # what the old process receives at a reload
+        await until(lambda: not is_listening(site.proxy.ports[80]), "the process stops listening")
+        writer.write(PUBLISH)
+        head = await reader.readuntil(b"\r\n\r\n")
+        assert (b"x-node" in head, b"connection: close" in head) == (True, True)
 
 
 async def test_a_full_proxy_says_so_and_still_serves_backends(tmp_path):

@@ -106,6 +106,7 @@ REDIS_SAMPLE = Sample("haproxy", "docs/use/redis-clients.md")
 class Proxy:
     ports: dict[int, int]  # the real ones, by the printed ones
     has_tls: bool
+    pid: int = 0  # while it runs
 
     @property
     def address(self) -> str:
@@ -156,7 +157,7 @@ async def running_proxy(
 
     try:
         await until(is_up, f"{sample.program} listens")
-        yield proxy
+        yield replace(proxy, pid=process.pid)
     finally:
         if process.returncode is None:
             process.kill()
