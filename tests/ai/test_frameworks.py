@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from riverbus.contrib.ai import pydantic_ai_model
+from tests.kit.plugin import variation
 
 ROOT = Path(__file__).parents[2]
 FRAMEWORKS = ROOT / ".venv-clients/ai"
@@ -26,7 +27,7 @@ def run_with(packages, file):
 
 
 @pytest.mark.needs(FRAMEWORKS)
-@pytest.mark.parametrize("file", ["with_frameworks.py", "with_pydantic_ai.py", "with_any_pydantic_ai.py"])
+@pytest.mark.parametrize("file", ["with_frameworks.py", "with_pydantic_ai.py", variation("with_any_pydantic_ai.py")])
 def test_the_real_frameworks(file):
     run_with(FRAMEWORKS, file)
 

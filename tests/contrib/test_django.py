@@ -33,7 +33,7 @@ PRELOADING = "gunicorn mysite.wsgi --preload --workers 2 --bind"
         variation("sqlite", PRELOADING, 2),
         ("postgresql", PRELOADING, 2),
         variation("pgbouncer", "gunicorn mysite.wsgi --bind", 1),
-        ("mariadb", "python manage.py runserver", 1),
+        variation("mariadb", "python manage.py runserver", 1),
         variation("mysql", "gunicorn mysite.wsgi --bind", 1),
     ],
 )

@@ -105,6 +105,7 @@ def test_the_compose_file_for_development_serves_at_nodes_and_edges(host):
     assert host.run(f"{export.line}; {read.line}", clone) == read.output
 
 
+@pytest.mark.variation
 def test_a_small_server_grows_to_three_nodes_loses_one_and_is_restored(host):
     server = SmallServer(host)
     server.start()
