@@ -229,6 +229,8 @@ FULL = {
 
 KINDS = QUICK | FULL
 REPETITIONS = {"minority_of_five_forgets", *(f"drawn_{part}" for part in range(2, DRAWN_PARTS))}
+if "TEST_SEED" in os.environ:  # `make new-seeds` runs no variations, and must try every kind
+    REPETITIONS = set()
 
 
 @pytest.mark.parametrize(
