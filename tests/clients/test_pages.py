@@ -25,7 +25,7 @@ from tests.kit.cluster import Cluster, running
 from tests.kit.deadlines import deadline
 from tests.kit.edges import with_edges
 from tests.kit.js import install_scripts
-from tests.kit.plugin import one_of, variation
+from tests.kit.plugin import first_of, variation
 from tests.kit.waiting import pace
 from tests.runtime.pusher.edges import serving
 
@@ -64,7 +64,7 @@ def outcome(cluster: Cluster, script: str, *arguments: str, timeout_s: int = TIM
     return json.loads(ended.stdout.rpartition("\n")[2])
 
 
-@pytest.mark.parametrize("version", one_of(["8", "7", "4"]))
+@pytest.mark.parametrize("version", first_of(["8", "7", "4"]))
 def test_pusher_js(version: str, cluster: Cluster) -> None:
     to_all, to_others, end, late = (
         ["to all", {"text": "ü", "list": [1, None]}],

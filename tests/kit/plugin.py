@@ -37,9 +37,9 @@ def variation(*values):
     return pytest.param(*values, marks=pytest.mark.variation)
 
 
-def one_of(values):
-    """Returns these values as parameters, of which all but the first are variations."""
-    return [variation(value) if at else value for at, value in enumerate(values)]
+def first_of(values, count=1):
+    """Returns these values as parameters, of which all but the first `count` are variations."""
+    return [variation(value) if at >= count else value for at, value in enumerate(values)]
 
 
 def pytest_addoption(parser):

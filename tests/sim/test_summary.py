@@ -16,7 +16,7 @@ from riverbus.sim.planted_bugs import BUGS, PLAIN_CLUSTER
 from riverbus.sim.summary import FAULT_NAMES, Summary, failure_lines
 from riverbus.sim.world import Options, World
 from tests.cli.test_options import COMMANDS
-from tests.kit.plugin import one_of
+from tests.kit.plugin import first_of
 from tests.kit.processes import riverbus
 
 RULE = re.compile(r'"([A-Z]\d{1,2})"')
@@ -152,7 +152,7 @@ def test_the_report_says_when_the_time_limit_skipped_seeds():
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("name", one_of(BUGS))
+@pytest.mark.parametrize("name", first_of(BUGS))
 def test_a_planted_bug_is_found_minimized_and_replayed(name):
     found = sim("--plant", name, code=1)
     assert "the simulator detected the planted bug" in found.stdout
