@@ -87,6 +87,27 @@ async def test_a_crowd_waits_in_the_proxy_while_publishes_pass(tmp_path):
         assert {head.split()[1] for head in await asyncio.gather(*browsers)} == {b"101"}
 
 
+async def test_attempts_that_browsers_abandon_in_the_queue_never_reach_a_node(tmp_path):
+    async with site_behind(HTTP_SAMPLES["haproxy"], tmp_path) as site:
+        clock = asyncio.get_running_loop().time
+        began = clock()
+        crowd = [await asyncio.open_connection("127.0.0.1", site.proxy.ports[80]) for _ in range(12 * WINDOW)]
+        for _, writer in crowd:
+            writer.write(WEBSOCKET)
+        await until(lambda: site.arrived >= 3 * WINDOW, "each node works on a window")
+        await site.ask(PUBLISH)
+        for _, writer in reversed(crowd):  # the queue's end first, because each other departure frees a node's slot
+            writer.close()
+            await writer.wait_closed()
+        await site.ask(PUBLISH)
+        windows = 3 * WINDOW * 2 ** (clock() - began)
+
+        for _ in range(len(crowd) + 1):
+            site.permits.release()
+        assert (await site.ask(WEBSOCKET)).split()[1] == b"101"
+        assert site.arrived <= 2 * windows + 1
+
+
 async def test_requests_that_get_no_response_cannot_block_other_browsers(tmp_path):
     async with site_behind(HTTP_SAMPLES["haproxy"], tmp_path) as site:
         for _ in range(4 * WINDOW):

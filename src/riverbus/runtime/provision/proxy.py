@@ -33,6 +33,7 @@ defaults
     mode http
     balance leastconn
     option redispatch 1
+    option abortonclose  # skip waiting browsers that have given up. HAProxy 2.6.12 honors this only here
     retries 10
     timeout connect 1s
     timeout check 1s
@@ -80,7 +81,6 @@ backend listeners
 # WebSockets and event streams. They wait here while each node is busy with `maxconn` others that are connecting.
 backend newcomers
     retry-on conn-failure empty-response
-    option abortonclose
     stick-table type string size 1k store conn_cur
     http-request return status 503 if {{ lua.is_full -m bool }}
     http-response track-sc0 srv_name
@@ -91,6 +91,7 @@ backend newcomers
 # Publishes and other writes. HAProxy lets them finish, because a stopping node still answers them.
 backend riverbus
     retry-on conn-failure empty-response
+    no option abortonclose
     http-request disable-l7-retry if METH_POST
     http-request set-timeout server 5s if {{ path_reg /apps/[^/]+/(batch_)?events$ }}
     default-server ssl pool-purge-delay 15s  # a kept connection waits for no handshake
@@ -100,6 +101,7 @@ backend riverbus
 listen redis
     bind :6379
     mode tcp
+    no option abortonclose
     option httpchk GET /ready?allow=full-disks
     http-check expect status 200 error-status L7OKC
     default-server check inter 1s fastinter 50ms fall 2 rise 1 on-marked-down shutdown-sessions
