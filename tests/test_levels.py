@@ -26,6 +26,10 @@ EXCEPTIONS = {
     "core/model/reserves.py": "the state machine reads the size of a reserve from it",
     "core/storage/retention.py": "the budget must not fall while an old log is replayed",
     "core/consensus/evictor.py": "the entries that raise an old level pass it, and no eviction may precede them",
+    "core/consensus/clocks.py": "no clock step may precede the entry that raises an old level",
+    "core/consensus/config_agreement.py": "the stated rules must not change while an old level is in force",
+    "core/cluster/maintenance.py": "it keeps configured shared streams when it raises an old level",
+    "core/model/rules.py": "the state machine reads the default mode of streams from it",
     "runtime/disk/restore.py": "it reads directories from before the file of guards",
 }
 

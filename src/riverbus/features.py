@@ -62,9 +62,6 @@ LONE_DELETIONS = 13  # a long transaction is admitted without a rehearsal of the
 OUTBOXES = 14  # adds BUS.OUTBOX, and its receipts
 HISTORY_STARTS = 14  # a shard knows where its ids start, and so which are of an earlier cluster
 DEFERRED_READS = 14  # the log has a sequence's read in place of its large reply
-
-# --- what holds from the newest level on ------------------------------------------------------------------------------
-
 WHOLE_COMMANDS = 15  # a command with many keys, IDs or members is one operation in the log
 APART_BY_DEFAULT = 15  # a stream and the channel of its name are separate unless a rule says otherwise
 PARTIAL_RULES = 15  # a change of a rule keeps the fields that it omits
@@ -73,21 +70,17 @@ CLOCK_STEPS = 15  # the log's time follows a correction of the majority's clocks
 SIGNED_IDS = 15  # resuming a private channel needs a signed ID, or an admission in the log
 HOOK_TAGS = 15  # a webhook event has the tag of its log entry, which makes its ID unique among all clusters
 INFO_CHANGES = 15  # replacing a presence member's info is no departure, and queues no webhook events
-FOLLOWER_READS = 15  # a follower's request for a read index states its term, and counts toward the quorum
-LOGGED_SEQUENCES = 15  # the log can hold a sequence's commands themselves, so that it needs no draft
 KNOWN_SOCKETS = 15  # a resume position drops the socket ID of a connection that ended before its client learned it
+
+# --- what holds from the newest level on ------------------------------------------------------------------------------
+
+USER_BANS = 16  # a ban concerns only its user, and a removal only its channel
+ORDERED_WAITERS = 16  # blocked pops are served in the order of their waiting, whichever node they wait at
+FAILED_READS = 16  # a read that fails in a logged sequence has an error as its reply, and the sequence continues
 
 # The same for operators. `riverbus upgrade`, doctor and the console show these, and upgrading.md has a row for each.
 NEW_FEATURES: tuple[tuple[int, str], ...] = (
-    (WHOLE_COMMANDS, "atomic commands of any size"),
-    (APART_BY_DEFAULT, "streams apart from channels by default"),
-    (PARTIAL_RULES, "changes to single fields of a rule"),
-    (KEPT_KEYS, "idempotency keys that last for their whole window"),
-    (CLOCK_STEPS, "prompt clock corrections"),
-    (SIGNED_IDS, "protection of the history of private channels"),
-    (HOOK_TAGS, "webhook IDs that are never reused"),
-    (INFO_CHANGES, "changes of user_info without webhook events"),
-    (FOLLOWER_READS, "faster reads at followers"),
-    (LOGGED_SEQUENCES, "faster pipelines that mix reads and writes"),
-    (KNOWN_SOCKETS, "exclusion by socket ID after many failed reconnects"),
+    (USER_BANS, "bans that leave other users alone"),
+    (ORDERED_WAITERS, "one order of blocked pops on all nodes"),
+    (FAILED_READS, "pipelines that continue after a failed read"),
 )

@@ -6,13 +6,13 @@ from functools import partial
 
 import pytest
 
-from riverbus.core.handlers.scripting import gathering
 from riverbus.core.model.rules import SHARED, UNLIMITED
 from riverbus.core.sessions.pipeline import Pipeline
 from riverbus.core.sessions.scripting import Scripting
 from tests.core.fakes import FakeClient, FakeNode
 from tests.core.lone_node import LoneNode
 from tests.core.shapes import SHARDED_OLD, SHIPPED, name_of
+from tests.kit import drafts
 from tests.kit.plugin import variation
 
 
@@ -56,9 +56,10 @@ def own_ways(monkeypatch):
 
 
 @pytest.fixture
-def on_drafts(monkeypatch):
+def on_drafts():
     """Makes every sequence run on the leader's draft, as one with a script or a transaction does."""
-    monkeypatch.setattr(gathering, "LOGGED_SEQUENCES", UNLIMITED)
+    with drafts.on_drafts:
+        yield
 
 
 @pytest.fixture(params=["logged", "on_drafts"])

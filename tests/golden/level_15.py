@@ -1,8 +1,4 @@
-"""The entries and frames that level 15 adds to `story.py`.
-
-After a change, delete `level-15/` and run `python -m tests.golden.record level-15`. Once this level is released, never
-change them: its stored set was made of them.
-"""
+"""The entries and frames that level 15 adds to `story.py`. Never change them: its stored set was made of them."""
 
 from __future__ import annotations
 

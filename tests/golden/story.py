@@ -163,6 +163,7 @@ from tests.golden.level_12 import entries_of_12
 from tests.golden.level_13 import FRAMES_OF_13, entries_of_13
 from tests.golden.level_14 import FRAMES_OF_14, entries_of_14
 from tests.golden.level_15 import ENTRIES_OF_15, FRAMES_OF_15
+from tests.golden.level_16 import ENTRIES_OF_16, FRAMES_OF_16
 from tests.golden.listings import LISTINGS
 from tests.golden.revocations import REVOCATIONS, WITHDRAWALS
 
@@ -377,7 +378,7 @@ ENTRIES += LISTINGS
 ENTRIES += FUNCTION_ENTRIES
 ENTRIES += WITHDRAWALS
 ENTRIES += entries_of_13(len(ENTRIES) + 1)
-ENTRIES += entries_of_14(len(ENTRIES) + 1) + ENTRIES_OF_15
+ENTRIES += entries_of_14(len(ENTRIES) + 1) + ENTRIES_OF_15 + ENTRIES_OF_16
 LAST: tuple[NamedTuple, ...] = (FlushAll(),)  # after the snapshot, which would have nothing to hold
 
 FRAMES: tuple[Frame, ...] = (
@@ -419,4 +420,5 @@ FRAMES: tuple[Frame, ...] = (
     *FRAMES_OF_13,
     *FRAMES_OF_14,
     *FRAMES_OF_15,
+    *FRAMES_OF_16,
 )

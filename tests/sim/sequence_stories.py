@@ -5,10 +5,9 @@ from random import Random
 from unittest.mock import patch
 
 from riverbus import limits
-from riverbus.core.handlers.scripting import gathering
-from riverbus.core.model.rules import UNLIMITED
 from riverbus.sim.clients import SimConnection, command
 from riverbus.sim.scenario import ANSWER_S
+from tests.kit.drafts import on_drafts
 from tests.sim.stories import expect
 
 LARGE_BYTES = limits.DEFERRED_REPLY_BYTES + 1
@@ -17,7 +16,6 @@ LARGE = b"x" * LARGE_BYTES
 SET_LARGE = f"lea: SET large x*{LARGE_BYTES}"
 SET_PAGE = f"lea: SET page p*{len(PAGE)}"
 OK, QUEUED = b"OK", b"QUEUED"
-on_drafts = patch.object(gathering, "LOGGED_SEQUENCES", UNLIMITED)
 
 
 class Piper:

@@ -18,7 +18,7 @@ wheel: setup $(VENV)/.zig  ## Build the release packages in dist/, and test them
 # The previous release, from which a rolling upgrade starts. It is identified by commit because there are no tags yet.
 # Its build reuses our compiled Rust crates.
 PREVIOUS := .venv-previous
-PREVIOUS_COMMIT := 409feb24
+PREVIOUS_COMMIT := 1f9f977d
 OLD_RELEASE := $(PREVIOUS)/.built-$(PREVIOUS_COMMIT)
 
 $(OLD_RELEASE): | $(VENV)/.python

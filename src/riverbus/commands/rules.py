@@ -59,7 +59,7 @@ class RuleChange(NamedTuple):
 
 @command("bus.rule|set", Order.WRITE, log=90, frees_space=True)
 class RuleSet(NamedTuple):
-    """Replaces a whole rule, as BUS.RULE SET does below PARTIAL_RULES. None: as in [history], or the default."""
+    """Replaces a whole rule, as BUS.RULE SET did below PARTIAL_RULES. None: as in [history], or the default."""
 
     pattern: Pattern
     messages: Count | None = None

@@ -178,7 +178,7 @@ class ReadRequest(NamedTuple):
 
 
 class AskReadIndex(NamedTuple):
-    """Replaces `ReadRequest` at level 14. It states no term, and always allows the lease."""
+    """What a node of 0.9 sends for `ReadRequest` until its data reaches level 15. It always allows the lease."""
 
     shard: int
     context: bytes

@@ -31,7 +31,6 @@ from riverbus.core.consensus.clocks import DRAW, Clocks, SteadyTime
 from riverbus.core.consensus.members import Electorate
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.engine import Engine
-from riverbus.core.model.levels import CLOCK_STEPS
 from riverbus.limits import CLOCK_STEP_MS, RESTORE_GAP_AHEAD_MS
 from riverbus.messages import BusError
 from riverbus.sim.checkers import Violation
@@ -179,7 +178,7 @@ def wrong_times(engines: Mapping[int, Engine], drift: float) -> Iterator[str]:
             lead_ms = _RESTORED_LEAD_MS if machine.store.restore_gaps.gaps else 0
             low, high = walls[(len(walls) - 1) // 2] - slack_ms, walls[len(walls) // 2] + slack_ms + lead_ms
             time_ms = engine.clocks.time_of_day_ms(shard.number)
-            if shard.replica.is_leader and machine.level >= CLOCK_STEPS and not low <= time_ms <= high:
+            if shard.replica.is_leader and not low <= time_ms <= high:
                 yield f"node {node} leads shard {shard.number} at {time_ms}, and the clocks show {walls}"
 
 

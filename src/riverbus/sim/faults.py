@@ -15,7 +15,6 @@ from functools import partial
 from random import Random
 
 from riverbus import limits
-from riverbus.core.model.levels import CLOCK_STEPS
 from riverbus.sim.backups import Saved, save
 from riverbus.sim.cluster import SimCluster
 from riverbus.sim.network import Way, ways_between
@@ -372,7 +371,7 @@ class Faults:
         if len(nodes) >= 3 and len(wrong) >= (len(nodes) - 1) // 2:
             for other in nodes:
                 other.wall_offset_ms = 0
-            if all(each.engine and each.engine.shards[0].replica.machine.level >= CLOCK_STEPS for each in nodes):
+            if all(each.engine for each in nodes):
                 self._world.clock.corrected_ms += offset_ms
                 if self._world.time_checker is not None:
                     self._world.time_checker.on_corrected(offset_ms)

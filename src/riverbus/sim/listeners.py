@@ -25,7 +25,6 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from riverbus.core.model.levels import SIGNED_IDS
 from riverbus.core.pusher.admissions import digest_of
 from riverbus.core.pusher.publishing import NewEvent, Outcome, publish
 from riverbus.core.pusher.resuming import NamedSession
@@ -166,8 +165,7 @@ class Latecomer(PusherJs):
 
     def on_message(self, socket: WebSocketClient, message: dict[str, Any], data: Any) -> None:
         if message["event"] == "pusher:connection_established":
-            is_protected = socket.session.backend.view.level >= SIGNED_IDS
-            self._earlier = frozenset(self._listeners.acknowledged if is_protected else ())
+            self._earlier = frozenset(self._listeners.acknowledged)
             self.subscribe(socket, "private-news", since=self.random.choice((None, "now", "0", "-50")))
         elif message["event"] == "number" and data in self._earlier:
             self._listeners.checker.say("E7", self, message["channel"], f"got {data!r}, from before its admission")

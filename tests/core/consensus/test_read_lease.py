@@ -10,9 +10,8 @@ from riverbus.core.consensus.members import Electorate
 from riverbus.core.consensus.read_indexes import ReadIndexes
 from riverbus.core.consensus.read_lease import ReadLease
 from riverbus.core.model.counters import Counters
-from riverbus.features import FOLLOWER_READS
 from riverbus.limits import CLOCK_DRIFT_MAX, PROMISE_S, READ_LEASE_RENEW_S, READ_LEASE_S
-from riverbus.messages.peer import AskPromise, AskReadIndex, Promised, ReadIndexAnswer, ReadRequest
+from riverbus.messages.peer import AskPromise, Promised, ReadIndexAnswer, ReadRequest
 
 TERM, APPLIED, COMMIT = 7, 8, 10
 STEP_S = 0.001
@@ -31,7 +30,6 @@ class Leader:
 
     def __init__(self, size=3, now=100.0):
         self.now = now
-        self.machine = SimpleNamespace(level=FOLLOWER_READS)
         self.sent = []
         self.electorate = Electorate((tuple(range(1, size + 1)),))
         self.raft = Mock(hard_state=lambda: (self.raft_term, 1, COMMIT, COMMIT + 5, 0))
@@ -282,12 +280,3 @@ def test_a_follower_can_forbid_the_use_of_the_lease(uses_leases, is_strict):
     follower.indexes.barriers.submit(follower.now)
     leader.indexes.on_request(2, *follower.sent)
     assert (leader.sent, leader.raft.read_index.called) == ([], True)
-
-
-@pytest.mark.parametrize(("uses_leases", "sent"), [(True, [AskReadIndex]), (False, [])])
-def test_a_follower_at_level_14_sends_only_what_a_leader_of_that_level_understands(uses_leases, sent):
-    follower = Leader()
-    follower.is_leader, follower.leader, follower.indexes.uses_leases = False, 2, uses_leases
-    follower.machine.level = FOLLOWER_READS - 1
-    follower.read()
-    assert (list(map(type, follower.sent)), follower.raft.read_index.called) == (sent, not uses_leases)

@@ -57,11 +57,6 @@ def test_only_simple_commands_on_keys_are_logged(client, text, kind):
     assert type(under_way(client, text).commands[0]) is kind
 
 
-def test_no_sequence_is_logged_before_the_upgrade_is_finalized():
-    client = FakeNode(level=LEVEL - 1).connect()
-    assert type(under_way(client, "SET a 1; GET a; GET b").commands[0]) is ScriptCalls
-
-
 @pytest.mark.parametrize(("key", "kind"), [("a", Transaction), ("missing", ScriptCalls)])
 def test_a_read_that_may_need_the_disk_is_not_logged(key, kind):
     node = ColdNode()

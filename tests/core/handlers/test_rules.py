@@ -22,7 +22,6 @@ from riverbus.commands import (
     XLen,
 )
 from riverbus.commands.fields import encode_fields
-from riverbus.core.model.levels import APART_BY_DEFAULT
 from riverbus.core.model.refusals import NO_HISTORY
 from riverbus.core.model.rules import ChannelRule, Rules, commanded_to_bytes, rules_to_bytes
 from riverbus.core.ports.writes import NO_KEYS
@@ -142,7 +141,7 @@ def test_a_rule_that_is_set_holds_in_every_shard_before_it_is_answered(node: Fak
     assert shown == {
         b"pattern": b"live.b*", b"count": 5, b"age": 2000, b"bytes": 2**20, b"durability": b"quorum",
         b"window": 300_000, b"payload": 8 * 2**20, b"source": b"command",
-        **({b"streams": b"apart"} if node.machines[0].level >= APART_BY_DEFAULT else {}),
+        b"streams": b"apart",
     } if isinstance(shown, dict) else [*shown]  # fmt: skip
     patterns = [each[1] for each in client.do(BusRuleList())]
     assert patterns == [b"fast.*", b"live.b*", b"live.*", b"small.*", b"*"]

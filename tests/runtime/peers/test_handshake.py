@@ -208,8 +208,8 @@ def test_a_node_that_is_too_old_is_told_what_to_install(newest: int, old_node: i
         assert each.verdict is not None
         assert each.verdict.code == Refusal.VERSION
         assert each.verdict.reason == (
-            f"node {old_node} is too old: it offers levels up to {newest}, and Riverbus 0.9 needs level 14 "
-            "(Riverbus 0.7). Install Riverbus 0.9 on it"
+            f"node {old_node} is too old: it offers levels up to {newest}, and Riverbus 0.10 needs level 15 "
+            "(Riverbus 0.9). Install Riverbus 0.10 on it"
         )
 
 

@@ -23,8 +23,7 @@ from riverbus.core.consensus.read_lease import ReadLease
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.model.counters import Counters
 from riverbus.core.ports.interfaces import Links
-from riverbus.features import FOLLOWER_READS
-from riverbus.messages.peer import AskReadIndex, ReadIndexAnswer, ReadRequest
+from riverbus.messages.peer import ReadIndexAnswer, ReadRequest
 
 _PEERS_CONTEXT = Struct("<8sQ")  # of a round for a follower: its own context, and its id
 _SELF_COMMIT_VOTERS_MAX = 3  # as in native/src/raft/self_commit.rs
@@ -94,11 +93,8 @@ class ReadIndexes:
     def _ask(self, context: bytes, is_strict: bool) -> None:
         replica = self._replica
         may_use_lease = self.uses_leases and not is_strict
-        has_other_leader = replica.leader and not replica.is_leader
-        if has_other_leader and replica.machine.level >= FOLLOWER_READS:
+        if replica.leader and not replica.is_leader:
             self._links.send(replica.leader, ReadRequest(replica.shard, replica.term, context, may_use_lease))
-        elif has_other_leader and may_use_lease:
-            self._links.send(replica.leader, AskReadIndex(replica.shard, context))
         elif may_use_lease and replica.is_leader and (index := self._maybe_leased_index()) is not None:
             self.barriers.on_ready(context, index)
         else:

@@ -33,9 +33,8 @@ from riverbus.commands import (
 from riverbus.core.delivery.replies import error_reply
 from riverbus.core.local.state import keyspace_of, machines_of
 from riverbus.core.loop.steps import Made, Task
-from riverbus.core.model.levels import LEVEL, WHOLE_COMMANDS
+from riverbus.core.model.levels import LEVEL
 from riverbus.core.model.refusals import CROSS_SHARD, REPLY_TOO_LARGE
-from riverbus.core.model.rules import UNLIMITED
 from riverbus.core.ports.interfaces import Backend
 from riverbus.core.ports.writes import ack_of, first_error
 from riverbus.core.sessions.registry import Registry
@@ -72,7 +71,7 @@ def bounded(registry: Registry, command: Any, among: int = 1) -> Any:
         return command
     share = WRITE_ITEMS_MAX // among or 1
     if type(command) is XReadGroup:
-        return _bounded_read(command, among, registry.backend.view.level)
+        return _bounded_read(command, among)
     if type(command) is XAutoClaim:
         return command._replace(limit=min(command.limit, share))
     command = with_node_size(registry, command)
@@ -80,25 +79,18 @@ def bounded(registry: Registry, command: Any, among: int = 1) -> Any:
     if trim is None or trim.references == "keepref":
         return command
     if type(command) is XTrim and not trim.is_approximate:
-        # In a single step, ACKED looks past the entries that a group keeps only as far as its limit.
-        needs_limit = trim.references == "acked" and registry.backend.view.level < WHOLE_COMMANDS
-        return command._replace(trim=one_by_one(trim, UNLIMITED)) if needs_limit else command
+        return command
     limit = min(trim.limit or share, share, limits.ADD_TRIMS_MAX if type(command) is XAdd else share)
     return command._replace(trim=one_by_one(trim, limit))  # even with `~`, as in Redis 8.6
 
 
-def _bounded_read(command: XReadGroup, among: int, level: int) -> XReadGroup:
-    """Returns the read without BLOCK. If it must take a single step, its COUNT fits its share of an operation.
-
-    That holds for each stream; with CLAIM, for all streams together.
-    """
+def _bounded_read(command: XReadGroup, among: int) -> XReadGroup:
+    """Returns the read without BLOCK. With CLAIM it takes one step, so its COUNT fits its share of an operation."""
     group, consumer, keys, afters, limit, _, no_ack, claim_ms = command
-    if claim_ms is None and level >= WHOLE_COMMANDS:
-        return tuple.__new__(XReadGroup, (group, consumer, keys, afters, limit, None, no_ack, None))
-    is_new = claim_ms is None and not any(afters)
-    shares = among * len(keys) if claim_ms is None else among
-    most = (limits.READ_GROUP_NEW_MAX if is_new else WRITE_ITEMS_MAX) // shares or 1
-    return tuple.__new__(XReadGroup, (group, consumer, keys, afters, min(limit or most, most), None, no_ack, claim_ms))
+    if claim_ms is not None:
+        most = WRITE_ITEMS_MAX // among or 1
+        limit = min(limit or most, most)
+    return tuple.__new__(XReadGroup, (group, consumer, keys, afters, limit, None, no_ack, claim_ms))
 
 
 def steps_of(items: Sequence[Made]) -> list[Sequence[Made]]:

@@ -9,28 +9,15 @@ GET and LIST wait for a read index, so every node returns the same answer.
 
 from __future__ import annotations
 
-from riverbus.commands import (
-    BusRuleGet,
-    BusRuleList,
-    BusRuleOfApp,
-    RuleChange,
-    RuleDel,
-    RulesCopy,
-    RuleSet,
-    RuleSetStorage,
-    RuleSetStreams,
-)
+from riverbus.commands import BusRuleGet, BusRuleList, BusRuleOfApp, RuleChange, RuleDel, RulesCopy
 from riverbus.core.handlers.reads import read_shards
 from riverbus.core.model.glob import literal
-from riverbus.core.model.levels import APART_BY_DEFAULT, PARTIAL_RULES
-from riverbus.core.model.rule_changes import changed_rule
 from riverbus.core.model.rules import (
     COMMANDED,
     CONFIGURED,
     DEFAULT,
     RULES_SHARD,
     ChannelRule,
-    Rules,
     commanded_to_bytes,
 )
 from riverbus.core.ports.queries import LatestRules
@@ -46,14 +33,7 @@ _TOO_LONG = ErrorReply(f"ERR with the app's prefix, the pattern is longer than {
 
 def change(session: Session, command: RuleChange | RuleDel) -> Reply:
     def plan() -> Plan:
-        if isinstance(command, RuleChange) and session.backend.view.level < PARTIAL_RULES:
-            # This copy changes nothing. Once it is applied, this node knows all changes that were acknowledged before.
-            if error := first_error((yield {RULES_SHARD: RulesCopy(0, commanded_to_bytes(Rules()))})):
-                return error
-            rule = changed_rule(session.backend.query(RULES_SHARD, LatestRules()), command)
-            results = yield {RULES_SHARD: _replacement(rule)}
-        else:
-            results = yield {RULES_SHARD: command}
+        results = yield {RULES_SHARD: command}
         others = [shard for shard in session.backend.view.shards if shard != RULES_SHARD]
         if first_error(results) or not others:
             return results[0]
@@ -62,16 +42,6 @@ def change(session: Session, command: RuleChange | RuleDel) -> Reply:
         return first_error(copies) or results[0]
 
     return write_by_plan(session, command, plan(), is_alone=True)
-
-
-def _replacement(rule: ChannelRule) -> RuleSet | RuleSetStreams | RuleSetStorage:
-    """Returns the operation that sets all fields of a rule, for a log that cannot yet store a `RuleChange`."""
-    plain = RuleSet(
-        rule.match.encode(), rule.count, rule.age_ms, rule.bytes, rule.durability, rule.window_ms, rule.payload
-    )
-    if rule.storage:
-        return RuleSetStorage(plain, rule.streams or "", rule.storage)
-    return RuleSetStreams(plain, rule.streams) if rule.streams else plain
 
 
 def change_for_app(session: Session, command: BusRuleOfApp) -> Reply:
@@ -120,8 +90,6 @@ def _with_prefix(session: Session, pattern: bytes, app_id: bytes) -> bytes | Err
 
 def _shown(session: Session, rule: ChannelRule, source: str) -> Reply:
     """Returns a rule as the map that BUS.RULE shows."""
-    level = session.backend.view.level
-    streams = rule.streams_at(level) if level >= APART_BY_DEFAULT else rule.streams
     return {
         b"pattern": rule.match.encode(),
         b"count": rule.count,
@@ -131,6 +99,6 @@ def _shown(session: Session, rule: ChannelRule, source: str) -> Reply:
         b"window": rule.window_ms,
         b"payload": rule.payload,
         b"source": source.encode(),
-        **({b"streams": streams.encode()} if streams else {}),
+        b"streams": rule.streams_at(session.backend.view.level).encode(),
         **({b"storage": rule.storage.encode()} if rule.storage else {}),
     }

@@ -25,9 +25,10 @@ from riverbus.features import NEW_FEATURES
 # The first release that knows each level:
 RELEASES = {1: "0.1.dev1", 2: "0.1.dev2", 3: "0.1.dev3", 4: "0.1.dev4", 5: "0.1"}
 RELEASES |= dict.fromkeys(range(6, 10), "0.2") | {10: "0.3", 11: "0.4", 12: "0.5", 13: "0.6", 14: "0.7", 15: "0.9"}
+RELEASES |= {16: "0.10"}
 LEVEL = max(RELEASES)  # the highest that this release knows
 LEVEL_MIN = 1  # every release opens what any earlier one has stored
-SERVED_MIN = 14  # the last release's level. Below it a node serves nobody (core/cluster/level_gate.py)
+SERVED_MIN = 15  # the last release's level. Below it a node serves nobody (core/cluster/level_gate.py)
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"
 

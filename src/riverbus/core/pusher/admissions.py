@@ -28,7 +28,6 @@ from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 from msgspec import msgpack
 
 from riverbus import limits
-from riverbus.core.model.levels import SIGNED_IDS
 from riverbus.core.pusher.ports import WebSessions
 from riverbus.core.pusher.session import PRIVATE, WebSession
 from riverbus.core.pusher.signatures import sign
@@ -66,18 +65,15 @@ _packed = msgpack.Decoder(list[_AdmissionRow])
 Admissions: TypeAlias = dict[bytes, Admission]  # by `digest_of` a channel's name
 
 
-def is_protected(app: App, name: str, level: int) -> bool:
-    """True if subscribing to the channel does not include its earlier events.
-
-    A node of the previous release rejects signed IDs, so nothing is protected while the cluster may have one.
-    """
-    return name.startswith(_PROTECTED) and level >= SIGNED_IDS and not app.has_open_history(name)
+def is_protected(app: App, name: str) -> bool:
+    """True if subscribing to the channel does not include its earlier events."""
+    return name.startswith(_PROTECTED) and not app.has_open_history(name)
 
 
 def is_restricted(session: WebSession, name: str, grant: Grant | None) -> bool:
     """True if a client with this token, or with a Pusher signature, needs an admission to read past events."""
     has_permission = grant is not None and grant.may_read_history(name)
-    return not has_permission and is_protected(session.app, name, session.backend.view.level)
+    return not has_permission and is_protected(session.app, name)
 
 
 def admit(session: WebSession, name: str, floor: MessageId) -> Admission:
@@ -112,14 +108,14 @@ def _is_after(id_: MessageId, stamp: int) -> bool:
 def id_writer(pusher: WebSessions, app_id: str, name: str) -> Callable[[MessageId], str]:
     """Returns the function that writes a channel's IDs for its subscribers, with the app's current secret."""
     app = pusher.by_id.get(app_id)
-    if app is None or not is_protected(app, name, pusher.registry.backend.view.level):
+    if app is None or not is_protected(app, name):
         return str
     return partial(_signed, app.secret, name)
 
 
 def starting_id(session: WebSession, name: str, start: MessageId) -> str:
     """Returns the ID with which a client's subscription is confirmed."""
-    if not is_protected(session.app, name, session.backend.view.level):
+    if not is_protected(session.app, name):
         return str(start)
     stamp = admit(session, name, start).stamp
     return _signed(session.app.secret, name, f"{start}.{stamp}" if stamp else start)

@@ -43,7 +43,6 @@ from riverbus.core.handlers.scripting.jobs import SlowReason
 from riverbus.core.handlers.scripting.sources import script_of
 from riverbus.core.local.state import keyspace_of
 from riverbus.core.model.known_scripts import SCRIPTS_SHARD
-from riverbus.core.model.levels import LOGGED_SEQUENCES
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.interfaces import Script
 from riverbus.core.ports.queries import KeySummary, StoredKey
@@ -82,7 +81,7 @@ class GatheredPipeline:
         self.known: dict[int, Reply] = {}  # replies that need no leader. Other commands without a step run at the node
         self.denials: dict[int, Denial] = {}
         self.caching_asked: list[bool] = []  # `Tracking.is_asked` after each command, if the client tracks keys
-        self.is_logged = may_mix and session.backend.view.level >= LOGGED_SEQUENCES  # if False, it needs a draft
+        self.is_logged = may_mix  # if False, it needs a draft
         self.pops: dict[int, tuple[bytes, int | None]] = {}  # each blocking pop's likely key, and that key's expiry
         self._has_cold_keys = self.is_logged and keyspace_of(session.registry, 0).store.absent > 0
         self._written: set[bytes] = set()  # by the steps before the last blocking pop
