@@ -26,7 +26,7 @@ def _stop_at_draft_errors():
     def report(command_name, error):
         raise error
 
-    with patch("riverbus.runtime.driver.DraftErrorLog", lambda _: SimpleNamespace(report=report)):
+    with patch("riverbus.runtime.driver.CommandErrorLog", lambda _: SimpleNamespace(report=report)):
         yield
 
 

@@ -33,7 +33,7 @@ from riverbus.core.model.membership import NodeFacts
 from riverbus.core.ports.interfaces import Links, Snapshots
 from riverbus.core.sessions.lua import Codec, LuaInterpreter
 from riverbus.messages.peer import PeerMessage
-from riverbus.runtime.admin.logs import DraftErrorLog
+from riverbus.runtime.admin.logs import CommandErrorLog
 from riverbus.runtime.clients.rates import rates_of
 from riverbus.runtime.clients.server import ClientConnection, ClientServer
 from riverbus.runtime.config.channel_rules import eviction_of, rules_of, stated_of
@@ -151,7 +151,7 @@ class Driver(TurnDriver):
         registry, codec = engine.registry, Codec(SCRIPT_PARSERS, command_to_check, ENCODERS)
         registry.interpreter = LuaInterpreter(registry.queue, codec, random.getrandbits(64), registry.request_budget)
         registry.scripting.encoders = ENCODERS
-        registry.scripting.on_draft_error = DraftErrorLog(self.loop.time).report
+        registry.scripting.on_command_error = CommandErrorLog(self.loop.time).report
         if self.data is not None:
             self.loop.add_reader(log.fileno(), self._on_log)
         self._begin_turn()  # the engine must know the time before its first input

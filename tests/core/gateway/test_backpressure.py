@@ -18,7 +18,7 @@ SCALED = (
 def small_links(monkeypatch):
     for name in SCALED:
         monkeypatch.setattr(limits, name, getattr(limits, name) // 105)
-    monkeypatch.setattr("riverbus.core.loop.steps.QUANTUM_US", 10)  # names in one record
+    monkeypatch.setattr("riverbus.core.loop.steps.STEP_US", 10)  # names in one record
     send = Pipe.send
 
     def checked(pipe, frame):

@@ -149,6 +149,15 @@ def test_a_damaged_file_fails_only_the_read(as_follower, monkeypatch):
     assert codes(client.do(*parsed(f"{REQUEST}; INCR l"))) == [1, -1, "ERR", 2]
 
 
+def test_a_bug_fails_only_the_read_and_is_reported(as_follower, monkeypatch):
+    node, reported = FakeNode(), []
+    node.registry.scripting.on_command_error = lambda name, _: reported.append(name)
+    client = node.connect()
+    set_page(client)
+    monkeypatch.setattr(deferred_reads, "query", Mock(side_effect=KeyError("bug")))
+    assert (codes(client.do(*parsed(f"{REQUEST}; INCR l"))), reported) == ([1, -1, "ERR", 2], ["get"])
+
+
 def test_a_gateway_gets_the_replies_of_a_full_entry():
     home = Home()
     client = home.add_gateway().connect()

@@ -28,7 +28,7 @@ def node():
 @pytest.fixture
 def reported(node):
     names = []
-    node.registry.scripting.on_draft_error = lambda name, _: names.append(name)
+    node.registry.scripting.on_command_error = lambda name, _: names.append(name)
     return names
 
 

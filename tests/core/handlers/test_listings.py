@@ -285,7 +285,7 @@ def test_a_prefix_takes_one_short_read_in_each_partition():
 def test_replies_and_work_do_not_depend_on_what_is_in_memory_or_was_listed_before(monkeypatch, seek_records):
     monkeypatch.setattr(limits, "SCAN_SEEK_RECORDS", seek_records)
     monkeypatch.setattr(limits, "SCAN_RECORDS_MAX", 5)
-    monkeypatch.setattr(scanning, "_SEEK_US", 0)
+    monkeypatch.setattr(scanning, "CATALOG_SEEK_US", 0)
     client = ColdNode().connect()
     [machine] = client.node.machines
     patterns = "*", "a*", "apart:1*", "0*", "z:1?", "A:7", "none*"

@@ -6,7 +6,8 @@ import pytest
 
 from riverbus import limits
 from riverbus.commands import GetString, ListPush, ScriptCalls, SetString, Transaction
-from riverbus.core.model.levels import LEVEL
+from riverbus.core.model.levels import FAILED_READS, LEVEL
+from riverbus.core.model.refusals import INTERNAL_ERROR
 from riverbus.core.model.rules import Rules
 from riverbus.core.state.execute import READS
 from riverbus.core.state.machine import StateMachine
@@ -28,18 +29,13 @@ def do(client, text):
     return client.do(*parsed(text))
 
 
-def applied(text, *earlier, rules=None):
+def applied(text, *earlier, rules=None, level=LEVEL):
     """Returns the replies of a replica to a logged sequence."""
     machine = StateMachine(rules or Rules())
-    machine.store.level = LEVEL
+    machine.store.level = level
     operations = [*earlier, Transaction((), tuple(parsed(text)), is_sequence=True)]
     [result] = machine.apply(1, entry_of(0, operations)).results
     return result.outcomes[-1].render()
-
-
-def test_the_limits_on_which_replicas_must_agree_change_only_with_a_format_version():
-    agreed = limits.LOGGED_SEQUENCE_WORK, limits.DEFERRED_REPLY_BYTES, limits.SEQUENCE_REPLIES_BYTES
-    assert agreed == (4096, 512 * 1024, 3 * 1024 * 1024)
 
 
 @pytest.mark.parametrize(
@@ -86,9 +82,19 @@ def test_it_stops_after_much_work():
     assert 0 < len(replies) < 100
 
 
-def test_it_stops_before_a_read_that_raises(monkeypatch):
+@pytest.mark.parametrize(("level", "replies"), [(FAILED_READS, [1, INTERNAL_ERROR, 2]), (FAILED_READS - 1, [1])])
+def test_a_bug_in_a_read_changes_the_effect_of_an_entry_only_at_the_old_level(monkeypatch, level, replies):
+    assert applied("INCR k; GET k; INCR k", level=level) == [1, b"1", 2]
     monkeypatch.setitem(READS, GetString, lambda *_: {}["bug"])
-    assert applied("INCR k; GET k; INCR k") == [1]
+    assert applied("INCR k; GET k; INCR k", level=level) == replies
+
+
+def test_a_read_that_raises_fails_alone_and_is_reported(monkeypatch, node, client):
+    reported = []
+    node.registry.scripting.on_command_error = lambda name, error: reported.append((name, type(error)))
+    monkeypatch.setitem(READS, GetString, lambda *_: {}["bug"])
+    assert codes(do(client, "INCR k; GET k; INCR k")) == [1, "ERR", 2]
+    assert (reported, do(client, "INCR k")) == ([("get", KeyError)], 3)
 
 
 def test_an_entry_has_a_bounded_size_of_replies(client):

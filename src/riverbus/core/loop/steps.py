@@ -10,7 +10,7 @@ from collections.abc import Generator, Iterable, Iterator
 from itertools import islice
 from typing import NamedTuple, TypeAlias, TypeVar
 
-from riverbus.limits import BYTES_PER_US, QUANTUM_US
+from riverbus.costs import READ_BYTES_PER_US, STEP_US
 from riverbus.messages import Couples, Fields, Members, Reply
 
 NOTHING = object()  # in place of a reply: there is none yet, or none at all
@@ -61,23 +61,23 @@ def costing(reply: Reply, cost_us: int) -> Reply:
 
 
 def slices(items: Iterable[Made]) -> Iterator[list[Made]]:
-    """Yields the items in lists that fill a quantum if each item costs a microsecond."""
+    """Yields the items in lists that fill a step if each item costs a microsecond."""
     rest = iter(items)
-    while some := list(islice(rest, QUANTUM_US)):
+    while some := list(islice(rest, STEP_US)):
         yield some
 
 
 def drained(items: list[Made]) -> Iterator[list[Made]]:
-    """Empties a list, and yields its items in order, a quantum's worth at a time, so that they are freed in steps."""
+    """Empties a list, and yields its items in order, a step's worth at a time, so that they are freed in steps."""
     items.reverse()
-    while some := items[-QUANTUM_US:]:
-        del items[-QUANTUM_US:]
+    while some := items[-STEP_US:]:
+        del items[-STEP_US:]
         yield some[::-1]
 
 
 def entries_per_quantum(size: int) -> int:
-    """Returns how many stream entries of this size are read in a quantum."""
-    return max(1, QUANTUM_US // (2 + size // BYTES_PER_US))
+    """Returns how many stream entries of this size are read in a step."""
+    return max(1, STEP_US // (2 + size // READ_BYTES_PER_US))
 
 
 def whole(task: Generator[object, None, Made]) -> Made:

@@ -12,7 +12,7 @@ from itertools import takewhile
 
 from riverbus._native import GlobBase
 from riverbus.core.loop.steps import Task, slices
-from riverbus.limits import QUANTUM_US
+from riverbus.costs import STEP_US
 
 _SPECIAL = re.compile(rb"[*?\[\\]")
 _TOKEN = re.compile(rb"\\.|\[(?:\\.|[^\]])*\]?|.", re.DOTALL)  # a star, or what matches one byte
@@ -82,7 +82,7 @@ class Glob(GlobBase):
         """Returns the names that match. A step takes about a quantum, or one name."""
         found: list[bytes] = []
         for some in slices(names):
-            count = max(1, QUANTUM_US // self.cost_us(max(map(len, some))))
+            count = max(1, STEP_US // self.cost_us(max(map(len, some))))
             for at in range(0, len(some), count):
                 part = some[at : at + count]
                 found += filter(self.matches, part)

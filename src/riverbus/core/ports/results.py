@@ -46,3 +46,4 @@ class AppliedEntry(msgspec.Struct):
     has_new_view: bool = False  # the rules, the format version or the settings have changed
     size_bytes: int = 0  # the size of the encoded entry
     evicted_keys: int = 0
+    failed_reads: list[tuple[str, Exception]] = []  # reads that a bug has failed, with their commands' names

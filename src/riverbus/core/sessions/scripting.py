@@ -18,7 +18,7 @@ from riverbus.core.ports.interfaces import Clock
 from riverbus.core.sessions.long_replies import BoundedEncoder
 
 
-def raise_draft_error(command_name: str, error: Exception) -> None:
+def raise_command_error(command_name: str, error: Exception) -> None:
     raise error
 
 
@@ -31,9 +31,9 @@ class Scripting:
         self._clock = clock
         self.due: list[Any] = []  # the sequences that leave at the end of this turn
         self.encoders: Sequence[BoundedEncoder] = ()  # of RESP2 and RESP3. The runtime gives them with the interpreter
-        # Takes a command's name, and the exception that it has raised on a draft. If it returns, only that command
-        # fails. The runtime logs the exception. Elsewhere, as in the simulator, it is a fault like any other.
-        self.on_draft_error: Callable[[str, Exception], None] = raise_draft_error
+        # Takes a command's name, and the exception that it has raised on a draft or as a read in the log. If it
+        # returns, only that command fails. The runtime logs the exception. In the simulator, it is a fault.
+        self.on_command_error: Callable[[str, Exception], None] = raise_command_error
 
     def stays(self, digest: bytes) -> bool:
         """True while this script is kept on the slow path, and not sent to leaders."""

@@ -13,6 +13,10 @@ Execution stops before a command that must take its own execution path:
 It also stops after a long write, and when the sequence has used up its work or the entry's room for replies. Every
 replica executes the reads too, because all replicas must stop at the same command. Changing any of these conditions or
 their limits therefore requires a new format version.
+
+A read that raises an exception has an error as its reply, and execution continues. If execution stopped there, a
+release without the bug would apply the remaining writes when it replays the entry, although the client's node had
+already sent them again.
 """
 
 from __future__ import annotations
@@ -22,9 +26,10 @@ from types import GeneratorType
 from riverbus import limits
 from riverbus.commands import Publish, Receivers, Transaction, may_block
 from riverbus.core.loop.steps import whole
+from riverbus.core.model.levels import FAILED_READS
 from riverbus.core.state import pubsub
 from riverbus.core.state.execute import READS, WRITES
-from riverbus.core.state.failed_operations import NOT_BUGS
+from riverbus.core.state.failed_operations import NOT_BUGS, fail_read
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.replies import OUT_OF_MEMORY, TOO_MUCH_WORK, Deferred, Outcome, together
@@ -55,8 +60,10 @@ def execute_sequence(space: Keyspace, sequence: Transaction) -> Lookups[Outcome]
                     outcome = whole(measured(space, outcome, work_max))
             except NOT_BUGS:
                 raise
-            except Exception:  # noqa: BLE001 - a bug in a read must not stop every replica. Its node reads again
-                break
+            except Exception as error:  # noqa: BLE001 - a bug in a read must not stop every replica
+                outcome = fail_read(entry, command, error)
+                if space.level < FAILED_READS:
+                    break
             size = 0 if type(outcome) is int else len(outcome) if type(outcome) is bytes else _size_of(outcome)
             if size > limits.DEFERRED_REPLY_BYTES or outcome is TOO_MUCH_WORK:
                 counters.keyspace_hits, counters.keyspace_misses = hits_before, misses_before  # it is read again

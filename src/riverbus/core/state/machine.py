@@ -252,6 +252,7 @@ class StateMachine:
             (store.generation, store.level, keyspace.tables.settings) != view,
             len(data),
             scratch.evicted,
+            scratch.failed_reads,
         )
 
     @property

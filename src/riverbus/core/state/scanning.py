@@ -32,6 +32,7 @@ from riverbus.core.state.channels.prefix_scan import ALL_NAMES, Prefixes, Record
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.keys.key import NO_EXPIRY, Key, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.costs import CATALOG_RECORD_US, CATALOG_SEEK_US, PASSED_KEYS_PER_US
 
 Item = TypeVar("Item")
 Found = TypeVar("Found")
@@ -39,9 +40,6 @@ Source = Callable[[], Keyspace]  # the shard's present state
 Filter = Callable[[bytes], object] | None
 Listed = dict[bytes, Key]  # by stored name. Only names and types stay as they were when the keys were read
 _OTHER_DATABASES = tuple(stored_name(b"", database) for database in range(1, limits.DATABASES))
-_KEYS_PER_US = 4  # that are passed over, as are empty partitions
-_SEEK_US = 16  # to find a prefix in one partition of the catalog
-_RECORD_US = 8  # to decode one
 _KEY_BYTES = 8  # about the bytes of framing around a key in a reply
 
 
@@ -105,7 +103,7 @@ class Page:
         is_cut = self._is_cut
         if not is_cut and self._prefixes == ALL_NAMES:
             return list(chain.from_iterable(map(dict.values, tables)))
-        self.cost_us += sum(map(len, tables)) // _KEYS_PER_US
+        self.cost_us += sum(map(len, tables)) // PASSED_KEYS_PER_US
         wanted, excluded = self._prefixes
         return [
             item
@@ -121,7 +119,7 @@ class Page:
         records = self._records if is_wanted is None else [each for each in self._records if is_wanted(each[0])]
         resident = () if store.resident is None else self._within(store.resident)
         channels = [*filter(None, resident), *store.catalog.copies(records)]
-        self.cost_us += _RECORD_US * len(records) + len(resident)
+        self.cost_us += CATALOG_RECORD_US * len(records) + len(resident)
         self.disk_channels += len(channels)
         return channels
 
@@ -355,12 +353,12 @@ def _record_count(space: Keyspace) -> int:
 
 def _span_us(space: Keyspace, span: range, disk_channels: int) -> int:
     """Returns the cost of a span in which so many disk channels begin like the pattern. A change needs a level."""
-    all_us = (space.count + PARTITIONS) // _KEYS_PER_US + _RECORD_US * _record_count(space)
+    all_us = (space.count + PARTITIONS) // PASSED_KEYS_PER_US + CATALOG_RECORD_US * _record_count(space)
     reading_us = all_us * len(span) // PARTITIONS
     if space.level < NARROW_LISTINGS:
         return 1 + reading_us
-    in_memory_us = (space.count - space.cataloged) // _KEYS_PER_US * len(span) // PARTITIONS
-    seeking_us = in_memory_us + _SEEK_US * len(span) + _RECORD_US * disk_channels
+    in_memory_us = (space.count - space.cataloged) // PASSED_KEYS_PER_US * len(span) // PARTITIONS
+    seeking_us = in_memory_us + CATALOG_SEEK_US * len(span) + CATALOG_RECORD_US * disk_channels
     return 1 + min(reading_us, seeking_us)
 
 

@@ -38,6 +38,7 @@ class EntryScratch(Struct):
     expired: int = 0  # the number of expired keys that it has freed
     evicted: int = 0
     digest: int = 0  # for the running hash: a sum over the collections and `HttpState`s that it has changed
+    failed_reads: list[tuple[str, Exception]] = field(default_factory=list)  # each command's name, and its bug
     has_flush: bool = False  # it has deleted keys without naming them in `changes`
     has_effects: bool = False  # the scripts that were drafted for it have taken effect (drafts/effects.py)
 

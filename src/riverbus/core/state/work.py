@@ -13,7 +13,7 @@ state, so replicas may pause at different points.
 
 The amount of work must nevertheless be deterministic, because the work counted in a rehearsal can cause a transaction
 to be rejected (admission.py). A command must count the same work on every replica, regardless of what is cached.
-Changing how work is counted requires a new format version.
+Changing how work is counted requires a new format version, so the estimates behind it are fixed (costs.py).
 """
 
 from __future__ import annotations

@@ -174,6 +174,8 @@ class ReplicaHost:
         shard = self.shards[replica.shard]
         origin = self._origin
         self.applied_entries += 1
+        for command_name, error in applied.failed_reads:
+            self._registry.scripting.on_command_error(command_name, error)
         if applied.has_new_view:
             self._local.push_view(replica.shard)
         is_early = index > replica.applied_index

@@ -119,7 +119,7 @@ class WarningLog:
                 log.info(f"warning cleared: {subject}")
 
 
-class DraftErrorLog:
+class CommandErrorLog:
     """Logs the internal errors that have failed only their command, at most once a second for each command."""
 
     def __init__(self, time: Callable[[], float]) -> None:

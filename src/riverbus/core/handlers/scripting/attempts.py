@@ -132,7 +132,7 @@ class Attempt(ScriptCaller):
             except Exception as error:
                 if self._is_outside_draft:
                     raise
-                self._registry.scripting.on_draft_error(commands.name_of(command), error)
+                self._registry.scripting.on_command_error(commands.name_of(command), error)
                 raise ScriptAborted(self.job.refused(refusals.INTERNAL_ERROR)) from None
 
     def _run_command(self, command: Command) -> Steps:

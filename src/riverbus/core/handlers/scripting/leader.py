@@ -84,7 +84,7 @@ def run_on_draft(
             except SentBack, UndoFailed, NotYet, OSError:  # between two sequences
                 return None
             except Exception as error:  # noqa: BLE001 - it is of no single step, so all are sent back
-                registry.scripting.on_draft_error("sequence", error)
+                registry.scripting.on_command_error("sequence", error)
                 return None
             yield cost
 
@@ -228,7 +228,7 @@ class _DraftRun:
 
     def _fail(self, command_name: str, error: Exception, kept: int) -> bytes:
         """Reports a step's internal error, undoes all but the first `kept` effects, and returns the step's reply."""
-        self._registry.scripting.on_draft_error(command_name, error)
+        self._registry.scripting.on_command_error(command_name, error)
         self._caller.undo(kept, is_damaged=True)
         self._failures += 1
         return _encoded(INTERNAL_ERROR)

@@ -21,6 +21,7 @@ from riverbus.core.state import replies
 from riverbus.core.state.collections import common, sorted_sets
 from riverbus.core.state.keys.base import BaseKeyspace
 from riverbus.core.state.keys.key import Key, SetKey, SortedSetKey
+from riverbus.costs import HASHED_BYTES_PER_US
 from riverbus.messages import Couples, ErrorReply, Members, Reply
 
 Combination: TypeAlias = Combine | CombineCount | CombineStore
@@ -29,7 +30,6 @@ Chunk: TypeAlias = dict[bytes, Any]  # members, with their values in the source 
 Chunks: TypeAlias = Iterator[Chunk | int]  # a number is the cost of a step between two chunks
 
 _VISITS_PER_WRITE = 2
-_HASHED_BYTES_PER_US = 512
 _AGGREGATES: dict[str, Aggregate] = {"sum": float.__add__, "min": min, "max": max}
 
 
@@ -100,7 +100,7 @@ def _visited(operation: str, extents: Sequence[_Extent]) -> _Extent:
 
 
 def _cost_us(chunk: Chunk) -> int:
-    return 1 + len(chunk) + sum(map(len, chunk)) // _HASHED_BYTES_PER_US
+    return 1 + len(chunk) + sum(map(len, chunk)) // HASHED_BYTES_PER_US
 
 
 def _filtered(items: Table[Any], others: Sequence[Table[Any]] = (), is_member: bool = True) -> Chunks:

@@ -12,11 +12,11 @@ from riverbus.core.state import replies
 from riverbus.core.state.collections import common
 from riverbus.core.state.keys.base import BaseKeyspace
 from riverbus.core.state.keys.key import ListKey
+from riverbus.costs import COMPARED_PER_US
 from riverbus.messages import NULL_ARRAY, OK, ErrorReply, Reply
 
 _OUT_OF_RANGE = ErrorReply("ERR index out of range")
 _COMPARED_PER_WRITE = 256  # to search so many elements takes as long as a small write
-_COMPARED_PER_US = 128
 _SEARCHED_PER_STEP = 16_384
 
 
@@ -163,7 +163,7 @@ def lpos(space: BaseKeyspace, command: LPos, now_ms: int) -> Reply:
     if may_find_many and space.level >= MEASURED_WORK:  # older entries count the whole of too long a reply
         return streamed(LazyArray(_positions(key.items.frozen(), command, compared)))
     found = key.items.find(element, rank < 0, max(0, abs(rank) - 1), 1 if limit is None else limit, compared_max)
-    return costing(next(iter(found), None) if limit is None else found, compared // _COMPARED_PER_US)
+    return costing(next(iter(found), None) if limit is None else found, compared // COMPARED_PER_US)
 
 
 def _positions(items: Deque, command: LPos, compared: int) -> Iterator[list[Reply] | int]:
@@ -175,7 +175,7 @@ def _positions(items: Deque, command: LPos, compared: int) -> Iterator[list[Repl
         count = min(_SEARCHED_PER_STEP, compared - searched)
         found = items.find(command.element, from_right, 0, 0, count)
         chosen = found[skipped : skipped + wanted]
-        yield count // _COMPARED_PER_US
+        yield count // COMPARED_PER_US
         yield [at if from_right else searched + at for at in chosen]
         skipped = max(0, skipped - len(found))
         wanted -= len(chosen)

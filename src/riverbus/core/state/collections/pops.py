@@ -11,9 +11,8 @@ from riverbus.core.state.collections import lists, sorted_sets
 from riverbus.core.state.collections.common import changed, create, for_changing
 from riverbus.core.state.keys.base import BaseKeyspace
 from riverbus.core.state.keys.key import ListKey, SortedSetKey
+from riverbus.costs import POPPED_PAIRS_PER_US
 from riverbus.messages import NULL_ARRAY, OK, ErrorReply, Reply
-
-_PAIRS_PER_US = 4
 
 
 def pop_first(space: BaseKeyspace, command: PopFirst) -> Reply:
@@ -39,7 +38,7 @@ def _long_reply(name: bytes, popping: Task[sorted_sets.Scored]) -> Steps:
     pairs: list[Reply] = []
     for some in drained((yield from popping)):
         pairs += map(list, some)
-        yield len(some) // _PAIRS_PER_US
+        yield len(some) // POPPED_PAIRS_PER_US
     return [name_in_database(name), pairs]
 
 

@@ -16,6 +16,7 @@ from collections.abc import Sequence
 from riverbus.commands import LoggedRead, PartialAnswers
 from riverbus.core.state.entries import Batch
 from riverbus.core.state.execute import query
+from riverbus.core.state.failed_operations import NOT_BUGS, fail_read
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.messages import ErrorReply, Reply, unreadable
 
@@ -28,8 +29,12 @@ def own_reads(space: Keyspace, batches: Sequence[Batch]) -> list[LoggedRead]:
 
 
 def run_read(space: Keyspace, read: LoggedRead) -> Reply:
-    """Returns the reply to a read at the time of its entry. A damaged file fails only the read."""
+    """Returns the reply to a read at the time of its entry. A damaged file or a bug fails only the read."""
     try:
         return query(space, read.command, space.entry.time_ms)
     except OSError as error:
         return ErrorReply(f"ERR {unreadable(str(error))}")
+    except NOT_BUGS:
+        raise
+    except Exception as error:  # noqa: BLE001 - the read has changed nothing
+        return fail_read(space.entry, read.command, error)

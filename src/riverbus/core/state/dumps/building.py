@@ -35,6 +35,7 @@ from riverbus.core.state.keys.key import (
     new_pending,
 )
 from riverbus.core.state.streams.groups import estimate_read
+from riverbus.costs import RESTORED_ELEMENT_US
 from riverbus.messages import ID_MIN, XADD, MessageId
 
 _STRINGS = Decoder(tuple[Value, ...])
@@ -46,7 +47,6 @@ _COLLECTIONS: dict[str, tuple[type[CollectionKey], Decoder[Any]]] = {
 }
 _RECORDS = Decoder(list[commands.StreamRecord])
 _UNUSED_WINDOW = Window(ChannelRule("*"), 0)  # a channel needs one, also outside a store
-_ELEMENT_US = 2
 
 
 class Builder(ABC):
@@ -73,7 +73,7 @@ class StringBuilder(Builder):
     def _add_items(self, part: bytes) -> int:
         [self.key.first] = _STRINGS.decode(part)
         self._part_count += 1
-        return _ELEMENT_US
+        return RESTORED_ELEMENT_US
 
     def finish(self) -> None:
         require(self._part_count == 1, "a string must have one part")
@@ -97,7 +97,7 @@ class CollectionBuilder(Builder):
         else:
             key.items.update(tuple(chain.from_iterable(elements)))
         require(len(key.items) == expected_length, "members and fields must be distinct")
-        return _ELEMENT_US * len(elements)
+        return RESTORED_ELEMENT_US * len(elements)
 
     def finish(self) -> None:
         require(self.key.items, "a collection must have an element")

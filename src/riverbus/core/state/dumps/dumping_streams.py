@@ -18,13 +18,13 @@ from riverbus.core.state.entries import message_fields
 from riverbus.core.state.keys.base import BaseKeyspace
 from riverbus.core.state.keys.key import NOBODY, UNKNOWN, Consumer, Group, StreamKey
 from riverbus.core.state.streams.groups import estimate_read
+from riverbus.costs import DUMPED_PENDING_US
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, MessageId
 
 _Pieces: TypeAlias = Iterator[bytes | int]  # a number is the cost of a step, or a fetch from the disk
 
 _NODE_BYTES = 4096  # Redis' default of stream-node-max-bytes
 _UNPORTABLE_VERSION = 14  # older servers then refuse the payload, where some would store a node that they can't read
-_PENDING_US = 2
 _DEFAULT_WINDOW = limits.IDMP_DURATION_S_DEFAULT, limits.IDMP_SIZE_DEFAULT
 
 
@@ -99,7 +99,7 @@ class StreamDump:
                 raw_ids[entry.consumer] += raw_id
                 rows.append(raw_id + TIME.pack(max(0, entry.time_ms)) + encode_length(entry.deliveries))
             yield b"".join(rows)
-            yield _PENDING_US * len(some)
+            yield DUMPED_PENDING_US * len(some)
         yield _numbers(len(group.consumers))
         for name in sorted(group.consumers):
             consumer = group.consumers[name]
@@ -137,7 +137,7 @@ def _nacked(group: Group) -> _Pieces:
     runs = []
     for entries in slices(group.pending.entries(ID_MIN, ID_MAX, NOBODY)):
         runs.append(sorted((entry.time_ms, RAW_ID.pack(*entry.id)) for entry in entries))
-        yield _PENDING_US * len(entries)
+        yield DUMPED_PENDING_US * len(entries)
     yield _numbers(sum(map(len, runs)))
     for some in slices(merge(*runs)):
         yield b"".join(raw_id for _, raw_id in some)

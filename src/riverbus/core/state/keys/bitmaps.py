@@ -16,10 +16,10 @@ from riverbus.core.state import replies
 from riverbus.core.state.keys.base import BaseKeyspace
 from riverbus.core.state.keys.commands import delete_if_there, is_too_long
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, PIECE_BYTES, StringKey
+from riverbus.costs import SCANNED_BYTES_PER_US
 from riverbus.messages import ErrorReply, Reply
 
 _STEP_BYTES = 4 * PIECE_BYTES  # of a long read
-_SCANNED_BYTES_PER_US = 1024
 _NO_STRING = StringKey(b"", 0, 0, b"")
 
 # --- writes -----------------------------------------------------------------------------------------------------------
@@ -177,7 +177,7 @@ def bitcount(space: BaseKeyspace, command: BitCount, now_ms: int) -> Reply:
         count = 0
         for at, part in _parts(frozen, bits):
             count += count_bits(part, max(0, bits.start - at), bits.stop - at)
-            yield len(part) // _SCANNED_BYTES_PER_US
+            yield len(part) // SCANNED_BYTES_PER_US
         return count
 
     return task() if len(bits) > 8 * PIECE_BYTES else whole(task())
@@ -193,7 +193,7 @@ def bitpos(space: BaseKeyspace, command: BitPos, now_ms: int) -> Reply:
         for at, part in _parts(frozen, bits):
             if (found := find_bit(part, command.bit, max(0, bits.start - at), bits.stop - at)) is not None:
                 return at + found
-            yield len(part) // _SCANNED_BYTES_PER_US
+            yield len(part) // SCANNED_BYTES_PER_US
         return bits.stop if bits and not command.bit and command.end is None else -1
 
     return task() if len(bits) > 8 * PIECE_BYTES else whole(task())

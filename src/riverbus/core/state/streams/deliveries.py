@@ -39,6 +39,7 @@ from riverbus.core.state.streams.pieces import by_ids, in_pieces, pieces_of, sta
 from riverbus.core.state.streams.stream import Found
 from riverbus.core.state.streams.trimming import acknowledge, asked_ids_max, asking_work, delete_by_references
 from riverbus.core.state.work import ahead_of, is_too_much
+from riverbus.costs import GROUP_READ_US
 from riverbus.limits import ATTEMPTS_PER_CLAIM, READ_GROUP_BYTES_MAX, READ_GROUP_ENTRIES_MAX, READ_GROUP_PENDING_MAX
 from riverbus.messages import (
     ID_MAX,
@@ -55,7 +56,6 @@ from riverbus.messages import (
 )
 
 _new = tuple.__new__  # makes a named tuple in half the time
-_STREAM_US = 30  # to read one stream of a group
 _EXAMINED_PER_WRITE = 4  # pending entries
 _NEW_PER_WRITE = 16  # entries that a group has not read yet
 _UNREAD = history.Stored(ID_MIN, XADD, memoryview(b""))  # stands for a message that exists
@@ -197,7 +197,7 @@ def _pieces_to_read(
     name, group = target.key.name, target.group
     position = group.last_id if after is None else after
     left = command.limit or SEQ_MAX
-    space.work += _STREAM_US // limits.WORK_US
+    space.work += GROUP_READ_US // limits.WORK_US
     yield 0
     while True:
         if after is None:
@@ -264,7 +264,7 @@ def _read_in_steps(space: Keyspace, command: XReadGroup) -> Steps:
     effect: list[int] = []
     size = 0
     for name, after in zip(command.keys, command.after, strict=True):
-        yield _STREAM_US
+        yield GROUP_READ_US
         part = xreadgroup(space, command._replace(keys=(name,), after=(after,)), shares=len(command.keys))
         if part is not NULL_ARRAY:
             assert type(part) is Deferred, "its groups and consumers must have been checked"

@@ -29,13 +29,13 @@ from riverbus.core.state.keys.key import BLOCK_ENTRIES, NOBODY, UNKNOWN, Group, 
 from riverbus.core.state.replies import ENTRY_BYTES
 from riverbus.core.state.streams.groups import estimate_read, has_tombstones
 from riverbus.core.state.work import is_too_much
-from riverbus.limits import BYTES_PER_US, FIELDS_OF_WRITE, OUTBOX_REPLIES_BYTES_MAX, WORK_US
+from riverbus.costs import READ_BYTES_PER_US, SKIPPED_BLOCKS_PER_US
+from riverbus.limits import FIELDS_OF_WRITE, OUTBOX_REPLIES_BYTES_MAX, WORK_US
 from riverbus.messages import ID_MAX, ID_MIN, NULL_ARRAY, SEQ_MAX, XADD, ErrorReply, Message, MessageId, Reply
 
 _PAGE = 1000  # more pending entries are listed from a copy
 _PAGE_OF_RANGE = 16  # messages that are read at a time from a large stream, in which all may be large
 _SHORT_RANGE_BYTES = 1024  # such a range needs no task
-_BLOCKS_PER_US = 32  # of pending entries, that a search for those of a consumer skips
 
 Map = dict[Reply, Reply]
 _ConsumerThen = tuple[bytes, int, int, int, int]
@@ -219,7 +219,7 @@ def xpending(space: BaseKeyspace, command: XPending, now_ms: int) -> Steps:
 
 
 def _search_us(pending: Pending) -> int:
-    return pending.length // (BLOCK_ENTRIES * _BLOCKS_PER_US)
+    return pending.length // (BLOCK_ENTRIES * SKIPPED_BLOCKS_PER_US)
 
 
 def _consumers(group: Group) -> list[_ConsumerThen]:
@@ -389,7 +389,7 @@ def _stream_full(
                 continue
             for message in page:
                 entries += _entries(iter((message,)), room)
-                yield 3 + len(message.body) // BYTES_PER_US
+                yield 3 + len(message.body) // READ_BYTES_PER_US
         for group in groups:
             described.append((yield from group.described(limit, room)))
     except _TooLarge:
