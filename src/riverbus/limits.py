@@ -143,7 +143,6 @@ WRITE_BYTES = 512  # what a write costs beside its payload, in memory and in wor
 NODE_INFLIGHT_BYTES_MAX = 256 * MIB  # publishes waiting for a commit on one node; then -BUSY
 OUTBOX_HIGH_BYTES = 1 * MIB  # a client's socket buffer, above which the socket counts as full
 OUTBOX_LOW_BYTES = 256 * KIB  # below this the socket is no longer full. Also the most messages in one write
-SUBSCRIBER_SYNC_S = 1.0  # a subscriber's PING or UNSUBSCRIBE waits so long for a read index; below clients' timeouts
 SUBSCRIBER_BACKLOG_BYTES = 48 * MIB  # encoded messages that may wait for one subscriber; Redis allows 32 MiB
 RECENT_EPHEMERAL_BYTES = 1 * MIB  # names of channels with recent messages of durability none, kept to report losses
 OUTBOX_REPLIES_BYTES_MAX = 80 * MIB  # one reply: 64 MiB and their framing. Also a web client's unread output

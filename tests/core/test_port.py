@@ -78,6 +78,9 @@ class Worker:
 
     await_strict_read_index = await_read_index
 
+    def await_start_point(self, shard, done):
+        done(None)
+
     def note_arrival(self):
         return self.await_read_index
 

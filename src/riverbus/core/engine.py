@@ -429,6 +429,10 @@ class Engine(CoreBase):
             elif is_covered or shard.read_indexes.uses_leases:
                 self._touch()  # the shard may be waiting for a group commit, but a read without messages need not wait
 
+    def await_start_point(self, shard: int, done: Done) -> None:
+        own = self.shards[shard]
+        self.await_read_index((shard,), own.or_at_next_entry(own.route.or_at_next_batch(done)))
+
     def note_arrival(self) -> AwaitReadIndex:
         return partial(self._await_read_index_after, [shard.route.last_seq for shard in self.shards])
 

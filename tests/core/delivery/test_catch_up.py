@@ -88,9 +88,14 @@ class SlowSubscribers(RuleBasedStateMachine):
             name = b"a*" if space == "pattern" else b"a"
             session = reader.client.session
             session.handle([BusSubscribe(name, None) if space == "bus" else Subscribe(space, (name,))])
+            self._confirm()
             self._begin(reader, space, name)
         for reader in self.readers:
             reader.client.session.handle([ASK_FOR_GAPS])
+        self._confirm()
+
+    def _confirm(self) -> None:
+        self.node.release_reads()
         self.node.end_turn()
 
     def teardown(self) -> None:
@@ -170,6 +175,7 @@ class SlowSubscribers(RuleBasedStateMachine):
         session = reader.client.session
         if name not in session.subscribed[subscription]:
             session.handle([Subscribe(subscription, (name,))])
+            self._confirm()
             reader.check_arrivals()
             self._begin(reader, subscription, name)
 
@@ -179,6 +185,8 @@ class SlowSubscribers(RuleBasedStateMachine):
         channel = CHANNELS[at]
         if channel not in reader.client.session.subscribed["bus"]:
             reader.client.session.handle([BusSubscribe(channel, ID_MIN if from_start else None)])
+            if not from_start:
+                self._confirm()
             reader.check_arrivals()
             self._begin(reader, "bus", channel)
             if from_start:

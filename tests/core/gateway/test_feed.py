@@ -1,6 +1,7 @@
 """Subscribers at a gateway get what subscribers at its home get, whatever happens to the link."""
 
 import random
+from unittest.mock import patch
 
 import pytest
 
@@ -61,13 +62,47 @@ def test_a_subscribers_reply_follows_what_another_gateway_has_acknowledged(home,
     assert message == [b"message", b"a", b"1"]
 
 
-def test_a_subscribers_ping_is_answered_while_the_home_is_silent(home, linked):
+def test_a_subscribers_ping_waits_while_the_home_is_silent(home, linked):
     subscriber = linked.connect()
     subscriber.do("SUBSCRIBE a")
     linked.down.is_stalled = True
     subscriber.send("PING")
-    home.advance(limits.SUBSCRIBER_SYNC_S + 0.1)
-    assert subscriber.read() == [[b"pong", b""]]
+    home.advance(1.4)
+    assert subscriber.read() == []
+    linked.down.is_stalled = False
+    assert subscriber.do() == [b"pong", b""]
+
+
+@pytest.mark.parametrize("command", ["SUBSCRIBE a", "PSUBSCRIBE *"])
+def test_a_client_that_does_not_await_the_confirmation_receives_a_publish_of_its_gateway(home, linked, command):
+    subscriber, publisher = linked.connect(), linked.connect()
+    linked.up.is_stalled = True
+    subscriber.send(command)
+    publisher.send("PUBLISH a mine")
+    home.settle()
+    linked.up.is_stalled = False
+    confirmation, message = subscriber.do()
+    assert (confirmation[0], message[-1]) == (command.split()[0].lower().encode(), b"mine")
+
+
+@pytest.mark.parametrize("is_at_gateway", [False, True], ids=["leader", "gateway"])
+def test_a_subscription_starts_before_an_entry_that_the_leader_proposes_later(home, linked, is_at_gateway):
+    subscriber, publisher = (linked if is_at_gateway else home).connect(), home.add_gateway().connect()
+    with patch.object(home.engine, "await_read_index"):  # the quorum's answers are slower than the entry
+        assert subscriber.do("SUBSCRIBE a") == []
+        assert publisher.do("PUBLISH a later") == 1
+    assert subscriber.read() == [[b"subscribe", b"a", 1], [b"message", b"a", b"later"]]
+
+
+def test_a_crowd_that_subscribes_in_one_turn_shares_one_request(home, linked):
+    crowd = [linked.connect() for _ in range(200)]
+    for number, client in enumerate(crowd):
+        client.send(f"SUBSCRIBE c{number}", "SUBSCRIBE a")
+    with patch.object(linked.gateway, "await_read_index", wraps=linked.gateway.await_read_index) as asked:
+        home.settle()
+    assert asked.call_count <= len(crowd) // 20  # a turn has a limited budget
+    assert home.connect().do("PUBLISH a 1") == len(crowd)
+    assert {client.read()[-1][-1] for client in crowd} == {b"1"}
 
 
 @pytest.mark.usefixtures("shared_streams")

@@ -77,11 +77,11 @@ def test_subscriptions_move_to_the_proxy_only_for_a_command_that_needs_them(home
     assert client.do("GET k", "SET k v") == [None, b"OK"]
     assert not client.session.is_pinned
     publisher.send("PUBLISH a 1")
-    client.send("MULTI", "SUBSCRIBE b", "PUBLISH a 2", "EXEC")
+    client.send("MULTI", "SUBSCRIBE b", "EXEC", "PUBLISH a 2")
     home.settle()
     publisher.do("PUBLISH a 3")
     assert client.session.is_pinned
-    assert [each[2] for each in client.read() if each[0] == b"message"] == [b"1", b"2", b"3"]
+    assert [each[2] for each in client.read() if each != 1 and each[0] == b"message"] == [b"1", b"2", b"3"]
     assert publisher.do("PUBSUB NUMSUB a") == [b"a", 1]
 
 

@@ -87,12 +87,11 @@ def test_own_messages_come_behind_the_array(node: FakeNode) -> None:
 
 
 def test_subscribe_in_a_transaction(node: FakeNode, client: FakeClient) -> None:
-    client.do(Multi(), publish(b"a", b"0"), Subscribe("channel", (b"a", b"b")), Exec())
+    client.do(Multi(), Ping(None), Subscribe("channel", (b"a", b"b")), Exec())
     assert node.connect().do(publish(b"a", b"1")) == 1
     assert client.read() == [[b"message", b"a", b"1"]]
-    pushes = node.connect(3)
-    replies = pushes.do(Multi(), Subscribe("channel", (b"a",)), publish(b"a", b"2"), Exec())
-    assert replies[2:] == [b"QUEUED", [[b"subscribe", b"a", 1], 2], [b"message", b"a", b"2"]]
+    replies = node.connect(3).do(Multi(), Subscribe("channel", (b"a",)), Ping(None), Exec())
+    assert replies[2:] == [b"QUEUED", [[b"subscribe", b"a", 1], b"PONG"]]
 
 
 def test_errors_at_queue_time_abort_it(client: FakeClient) -> None:

@@ -48,6 +48,7 @@ from riverbus.core.consensus.batch_numbers import SEQ_MASK, RightsCheck, StaleRi
 from riverbus.core.consensus.disk_watch import frees_space
 from riverbus.core.consensus.flow_control import InFlightLimit
 from riverbus.core.consensus.large_writes import let_small_pass
+from riverbus.core.consensus.milestones import Milestones
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.journal.journal import FOR_NEXT_LEADER, FOR_ROOM, FOR_ROUND, Journal, SentBatch
 from riverbus.core.model.counters import Counters
@@ -137,6 +138,7 @@ class BaseRoute(ABC):
         self._again: deque[int] = deque()  # the batches in flight that must be resent
         self._at_index: dict[int, list[int]] = {}  # for each log index, the batches that the leader proposed there
         self.applied_seq = 0  # the seq of the most recently applied batch, without the IN_MEMORY flag
+        self._later_batches = Milestones()
         self._blind_until = 0  # a snapshot replaced the log up to this index, so those outcomes are unknown
         self.flying_bytes = 0
         # Withdrawn batches left a gap in the numbers, so the next batch must be the first in flight.
@@ -437,6 +439,13 @@ class BaseRoute(ABC):
                 return
         self._fail(seq, _ERRORS.get(code, NotAccepted)(reason))
 
+    def or_at_next_batch(self, done: Callable[[BusError | None], None]) -> Callable[[BusError | None], None]:
+        """Returns a callback for a read index that calls `done`, unless a batch made after this call has done so.
+
+        Such a batch calls `done` when it is applied, before its messages are delivered.
+        """
+        return self._later_batches.or_after(self.last_seq, done)
+
     def _is_last(self, batch: _Batch) -> bool:
         return batch.seq & ~IN_MEMORY == self.last_seq
 
@@ -445,6 +454,8 @@ class BaseRoute(ABC):
         first.
         """
         self.applied_seq = batch.seq & ~IN_MEMORY
+        if self._later_batches.waits:
+            self._later_batches.on_reached(self.applied_seq)
         while self._flying:
             oldest = next(iter(self._flying.values()))
             was_skipped = oldest.is_hidden and oldest.seq & ~IN_MEMORY <= self.applied_seq
@@ -649,6 +660,8 @@ class Route(BaseRoute):
     def on_applied_early(self, applied: BatchResult) -> None:
         """Answers a batch that was applied before its commit. `on_applied` is called when the batch commits."""
         if (batch := self._flying.get(applied.seq & SEQ_MASK)) is not None:
+            if self._later_batches.waits:
+                self._later_batches.on_reached(batch.seq & ~IN_MEMORY)
             self._answer_early(batch)
             if self._journal.is_on:
                 _, messages = results_of(applied, batch.commands, self._audience)

@@ -24,6 +24,7 @@ from riverbus.core.consensus.elections import ElectionTimer
 from riverbus.core.consensus.latencies import Latencies
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.memory_acks import EarlyApplier, MemoryAcks, Recovery
+from riverbus.core.consensus.milestones import Milestones
 from riverbus.core.consensus.prefetch import Prefetcher
 from riverbus.core.consensus.reachability import BusyTime
 from riverbus.core.consensus.read_indexes import ReadIndexes
@@ -40,7 +41,7 @@ from riverbus.core.model.counters import Counters
 from riverbus.core.model.membership import NodeFacts
 from riverbus.core.model.request_budget import RequestBudget
 from riverbus.core.model.rules import Rules
-from riverbus.core.ports.interfaces import Links, Snapshots
+from riverbus.core.ports.interfaces import Done, Links, Snapshots
 from riverbus.core.state.backup import Section
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.entries import encode_batch
@@ -100,6 +101,7 @@ class Shard:
     origin: int
     mark: Callable[[], None]  # records that this shard has work for the end of the turn
     busy_time: BusyTime = field(default_factory=BusyTime)
+    later_entries: Milestones = field(default_factory=Milestones)  # valid while this node leads in one term
     large_ticks: int = 0  # the shard counts as busy with large entries for this many more ticks
 
     @property
@@ -115,6 +117,17 @@ class Shard:
     def is_in_charge(self) -> bool:
         """True if this node leads the shard and has committed in its term, so that its state is safe to act on."""
         return self.replica.is_leader and self.replica.has_committed_in_term
+
+    def or_at_next_entry(self, done: Done) -> Done:
+        """Returns a callback for a read index that calls `done`, unless an entry proposed after this call has done so.
+
+        Such an entry proves by its commit that this leader had no successor. It calls `done` before its messages are
+        delivered. A follower cannot tell when an entry was proposed, but receives its read index before later entries.
+        """
+        if not self.replica.is_leader:
+            return done
+        _, _, _, last_index, _ = self.replica.raft.hard_state()
+        return self.later_entries.or_after(last_index, done)
 
     def propose(self, command: AnyCommand) -> None:
         """Submits one of the leader's own bookkeeping commands to the log.

@@ -137,6 +137,8 @@ class CatchUp:
         """Adds a cursor that reads the channel's history from just after `after`, unless the channel already
         has one.
         """
+        if not self._has_started(key, self._session.backend.shard_of(key[1])):
+            return
         if key in self._sleeping:  # the state may have been replaced by a newer one, so check the cursor again
             self._cursors[key] = self._sleeping.pop(key)
         elif key not in self._cursors and not self._session.is_cut_off:
@@ -146,6 +148,10 @@ class CatchUp:
                 self._pattern_cursors += weight_of(key[1])
                 if self.is_overfull:
                     self._session.want_resume()  # `resume` disconnects it, because a delivery may be half done here
+
+    def _has_started(self, key: Key, shard: int) -> bool:
+        """False if the subscription is too new to have missed any of the shard's messages (starts.py)."""
+        return self._session.starts is None or self._session.starts.has_started(key, shard)
 
     def restart(self, key: Key, after: MessageId) -> None:
         """Sets the channel's cursor to `after`, replacing any existing cursor, as a repeated BUS.SUBSCRIBE requires."""
@@ -332,7 +338,8 @@ class CatchUp:
 
     def report_forgotten(self, pattern: bytes, shard: int, after: MessageId, until: MessageId) -> None:
         """Reports a gap for a pattern, because channels that the shard has forgotten may have had unread messages."""
-        self._report_gap(WINDOW_PASSED, ("pattern", pattern, pattern), after, until)
+        if self._has_started(key := ("pattern", pattern, pattern), shard):
+            self._report_gap(WINDOW_PASSED, key, after, until)
 
     def report_rollback(self, key: Key, live_until: MessageId) -> None:
         """Reports a gap at the subscriber's position, because messages that it has received may no longer exist."""

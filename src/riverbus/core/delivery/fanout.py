@@ -25,7 +25,7 @@ from itertools import chain, filterfalse, repeat
 from typing import TYPE_CHECKING, Protocol
 
 from riverbus._native import FanoutBase, GlobIndex, Runs, Subscribers
-from riverbus.core.delivery.losses import LOST_CHANNEL, RecentChannels, may_receive_events
+from riverbus.core.delivery.losses import LOST_CHANNEL, RecentChannels, key_of_event, may_receive_events
 from riverbus.core.delivery.remote import RemoteCounts
 from riverbus.core.delivery.traffic import Traffic
 from riverbus.core.delivery.waiting import BlockedReads
@@ -60,6 +60,7 @@ class Fanout(FanoutBase):
         self._time = time
         self.recent = RecentChannels()  # the channels whose ephemeral messages were passed to `tap`
         self._loss = EPHEMERAL_UNREAD  # the drop reason for the ephemeral messages that are being delivered
+        self._event_key: bytes | None = None  # the key that they concern, if they are keyspace events
         self.traffic = Traffic()
         self.held_bytes = 0  # the approximate memory used by subscriptions
         self.remote = RemoteCounts()
@@ -182,6 +183,7 @@ class Fanout(FanoutBase):
                     self.recent.note(name, self._time())
         if not is_report:
             self._loss = EVENTS_UNREAD if is_event else EPHEMERAL_UNREAD
+            self._event_key = key_of_event(channel, payloads[0]) if is_event and self.held_bytes else None
             self.deliver_ephemeral(channel, kind, payloads, is_event)
         elif is_event:
             self.on_events_lost()
@@ -228,7 +230,13 @@ class Fanout(FanoutBase):
 
         Each item of `lagging` pairs a session with the encoded messages that it would have received.
         """
+        logged_name = self._event_key if is_ephemeral else key[1]
         for session, pieces in lagging:
+            if session.starts is not None:
+                shard = None if logged_name is None else session.backend.shard_of(logged_name)
+                if not session.starts.has_started(key, shard):
+                    self.counters.delivered_messages -= count
+                    continue
             catch_up = session.need_catch_up()
             if not (catch_up.offer(key, pieces) if is_ephemeral else catch_up.on_hit(key, first, last, pieces)):
                 self.counters.delivered_messages -= count

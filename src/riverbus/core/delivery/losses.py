@@ -30,6 +30,11 @@ def may_receive_events(space: str, name: bytes) -> bool:
     return any(start.startswith(prefix) or prefix.startswith(start) for prefix in _EVENT_PREFIXES)
 
 
+def key_of_event(channel: bytes, payload: bytes) -> bytes:
+    """Returns the key that a keyspace event concerns."""
+    return channel.partition(b"__:")[2] if channel.startswith(_EVENT_PREFIXES[0]) else payload
+
+
 class RecentChannels:
     """Remembers when each channel last had an ephemeral message, for a bounded number of channels."""
 

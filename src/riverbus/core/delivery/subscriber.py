@@ -32,6 +32,7 @@ from riverbus.core.delivery.catch_up import CatchUp
 from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.delivery.losses import GAP_CHANNEL
 from riverbus.core.delivery.reports import Reports
+from riverbus.core.delivery.starts import Starts
 from riverbus.core.delivery.waiting import BlockedReads
 from riverbus.core.journal.journal import Journal, Party, WasSubscribed
 from riverbus.core.loop.cold_reads import ColdReads
@@ -138,6 +139,7 @@ class Subscriber(Connection):
         "is_withheld",
         "name",
         "registry",
+        "starts",
         "subscribed",
         "unread_bytes",
         "user",
@@ -156,6 +158,7 @@ class Subscriber(Connection):
         # For each space and name, the journal's moment at which the subscription began.
         self.subscribed: dict[str, dict[bytes, int]] = {space: {} for space in SPACES}
         self.catch_up: CatchUp | None = None
+        self.starts: Starts | None = None
         self.durable: DurableName | None = None
         self.is_resumable = False  # an event that the subscriber's work was waiting for has occurred
         self.is_cut_off = False  # it has missed messages, receives no later ones, and is about to be disconnected
@@ -250,7 +253,7 @@ class Subscriber(Connection):
         if self.registry.journal.is_on:
             self._note_end()
         self.drop_output()
-        self._withheld_replies = None
+        self._withheld_replies = self.starts = None
         self.on_end()
         if self.catch_up is not None:
             self.catch_up.clear()
@@ -444,6 +447,8 @@ class Subscriber(Connection):
         """
         if self.is_cut_off and not self.is_closed:
             self.close_without_backlog()
+        if self.starts is not None:
+            self._confirm(self.starts)
         if not self.is_closed:
             self.go_on()
         if self.catch_up is not None and self.catch_up.is_overfull:
@@ -452,6 +457,13 @@ class Subscriber(Connection):
             self.mark_dirty()
             if self.catch_up is not None:
                 self.catch_up.pause() if self.is_blocked else self._serve(self.catch_up)
+
+    def _confirm(self, starts: Starts) -> None:
+        """Confirms the subscriptions that have started."""
+        starts.confirm()
+        if not starts:
+            self.starts = None
+            self.is_lagging = self.catch_up is not None  # `_serve` clears it if there is nothing to read
 
     def _serve(self, catch_up: CatchUp) -> None:
         """Sends the client a bounded part of the history that it missed, and clears `is_lagging` if nothing is left."""
@@ -463,7 +475,7 @@ class Subscriber(Connection):
             self.registry.queue.spend(600)
             if may_go_on and catch_up.has_work:
                 self.want_turn()
-        if catch_up.is_empty and not self.is_cut_off:
+        if catch_up.is_empty and not self.is_cut_off and self.starts is None:
             self.is_lagging = False
 
     def need_catch_up(self) -> CatchUp:
@@ -472,6 +484,13 @@ class Subscriber(Connection):
             self.catch_up = CatchUp(self)
         self.is_lagging = True
         return self.catch_up
+
+    def need_starts(self) -> Starts:
+        """Marks the subscriber as lagging, and returns its `Starts`, which filters deliveries from now on."""
+        if self.starts is None:
+            self.starts = Starts(self)
+        self.is_lagging = True
+        return self.starts
 
     # --- state --------------------------------------------------------------------------------------------------------
 

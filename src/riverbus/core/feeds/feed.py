@@ -44,11 +44,12 @@ from riverbus.messages.peer import bad_frame
 if TYPE_CHECKING:
     from riverbus.core.feeds.feeds import Feeds
     from riverbus.core.feeds.ring import Ring
-    from riverbus.core.ports.interfaces import FeedLink
+    from riverbus.core.ports.interfaces import Done, FeedLink
 
 _decode = msgspec.msgpack.Decoder(list[records.ToHome]).decode
 _AHEAD_TICKS = 20  # a gateway that stays ahead of an up-to-date home for so long has seen entries that were lost
 _REQUEST_US, _MEMBER_US, _EVENT_US = 20, 3, 3
+_ENTRIES_AT_ONCE = 32  # a feed that is further behind catches up at the end of a turn, within its budget
 
 
 class Feed:
@@ -327,7 +328,10 @@ class Feed:
                 )
             case records.ReadIndex(_, shards) if shards and max(shards) < len(backend.view.shards):
                 self._registry.gateways.on_lease_request(self)
-                backend.await_strict_read_index(shards, partial(self._on_read_index, request))
+                done: Done = partial(self._on_read_index, request)
+                if len(shards) == 1:  # it may be the start point of subscriptions
+                    done = self._host.or_at_next_entry(shards[0], done)
+                backend.await_strict_read_index(shards, done)
             case records.AskCluster(_, question, is_for_home):
                 ask = self._registry.ask_node if is_for_home else self._registry.ask_cluster
                 ask(question, partial(self._on_cluster_answers, request))
@@ -398,10 +402,30 @@ class Feed:
             self._when_live(partial(self._answer, request, answers))
 
     def _on_read_index(self, request: records.Request, error: BusError | None) -> None:
+        """Answers before any later entry if the feed keeps up, so that new subscriptions at the gateway receive it."""
         if error is not None:
             self._answer(request, None, error.reason)
+        elif self._catch_up_now():
+            self._answer(request, None)
+            self._wake()
         else:
             self._when_live(partial(self._answer, request, None))
+
+    def _catch_up_now(self) -> bool:
+        """Adds the entries of this turn to the frame. Returns False if the feed has more to do, or no room."""
+        cursor = self.cursor
+        if cursor is None or self.is_closed or self._host.ring.next - cursor.number > _ENTRIES_AT_ONCE:
+            return False
+        cursor.read(self.room_bytes)
+        if not cursor.is_live or not self.has_room:
+            return False
+        self._send_passed(cursor)
+        return True
+
+    def _send_passed(self, cursor: FeedCursor) -> None:
+        if self._has_new_watches:
+            self._has_new_watches = False
+            cursor.send_passed()
 
     def _when_live(self, step: Callable[[], object]) -> None:
         """Queues a step for the end of a turn in which the gateway has been fed all that is applied."""
@@ -465,9 +489,7 @@ class Feed:
             self._registry.spawn(self._skip(cursor))
         if not self._asked or not cursor.is_live:
             return has_more
-        if self._has_new_watches:
-            self._has_new_watches = False
-            cursor.send_passed()
+        self._send_passed(cursor)
         self._answering_us = 0
         while self._asked and self._answering_us < limits.QUANTUM_US and len(self.frame.data) < room_bytes:
             self._answering_us += _REQUEST_US

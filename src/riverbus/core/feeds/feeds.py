@@ -57,7 +57,7 @@ if TYPE_CHECKING:
     from riverbus.core.delivery.reports import Given
     from riverbus.core.feeds.cursor import FeedCursor
     from riverbus.core.model.presence import MemberChange
-    from riverbus.core.ports.interfaces import FeedLink, Links, ReplyEncoder
+    from riverbus.core.ports.interfaces import Done, FeedLink, Links, ReplyEncoder
     from riverbus.core.ports.results import AppliedEntry
     from riverbus.core.pusher.service import PusherService
     from riverbus.core.sessions.registry import Registry
@@ -118,6 +118,9 @@ class Feeds:
         self._ticks = 0
         self._offered_until = 0  # the ring's end when all feeds last had a turn
         self._view: records.View | None = None
+
+    def or_at_next_entry(self, shard: int, done: Done) -> Done:
+        return self._node.shards[shard].or_at_next_entry(done)
 
     def start(self, parse: Parse, encoders: tuple[ReplyEncoder, ReplyEncoder], cluster_id: str, keeps_s: float) -> None:
         """Begins to record applied entries, so that gateways can attach.

@@ -45,7 +45,7 @@ from riverbus.core.ports.writes import Write, hand_out
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.streams.service import StreamService
 from riverbus.core.turn.base import CoreBase
-from riverbus.messages import NotAccepted, OutcomeUnknown, Overloaded, feed
+from riverbus.messages import BusError, NotAccepted, OutcomeUnknown, Overloaded, feed
 from riverbus.messages.feed import answer_of
 from riverbus.messages.peer import bad_frame
 from riverbus.messages.pusher import App
@@ -115,6 +115,7 @@ class Gateway(CoreBase):
         self._pulse, self._pulse_at = _NO_PULSE, 0.0
         self._ticks = self._unfed_ticks = self._heard_tick = 0
         self._stay = FailoverPolicy(self._forwarding)
+        self._starting: dict[int, list[Done]] = {}  # by shard: this turn's subscriptions, which share one read index
         self._handlers = self._record_handlers()
 
     def _set_shards(self, shards: int) -> None:
@@ -357,6 +358,9 @@ class Gateway(CoreBase):
         if self._home.resuming is not None:
             self._home.introduce()
         self.registry.end_turn()
+        while self._starting:
+            shard, waiting = self._starting.popitem()
+            self.await_read_index([shard], partial(_call_each, waiting))
         if self._dirty:
             self._send_writes()
         if self.registry.tails.gathered and not self._dirty:  # with the writes that linger: it saves the home a turn
@@ -410,6 +414,11 @@ class Gateway(CoreBase):
         self._home.request(request, None, done, lambda reason: done(NotAccepted(reason)), waits_since=self.timers.now)
 
     await_strict_read_index = await_read_index  # a home answers `ReadIndex` without its lease
+
+    def await_start_point(self, shard: int, done: Done) -> None:
+        """Waits for a start point. Its request follows the subscription's names, so the feed has them by then."""
+        self._starting.setdefault(shard, []).append(self.routes[shard].or_at_next_batch(done))
+        self._touch()
 
     def note_arrival(self) -> AwaitReadIndex:
         return self.await_read_index
@@ -486,6 +495,11 @@ class Gateway(CoreBase):
         self.registry.tails.invariants()
         for route in self.routes:
             route.invariants()
+
+
+def _call_each(callbacks: list[Done], error: BusError | None) -> None:
+    for done in callbacks:
+        done(error)
 
 
 class FailoverPolicy:

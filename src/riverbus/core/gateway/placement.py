@@ -13,7 +13,6 @@ from riverbus.core.sessions.sequencing import AT_NODE
 SUBSCRIBING = frozenset((commands.Subscribe, commands.BusSubscribe))
 _LEAVING = frozenset((commands.Unsubscribe, commands.BusUnsubscribe, commands.Reset, commands.Quit))
 STAYING = SUBSCRIBING | _LEAVING  # a proxy that ran one of these would keep the connection, or end it
-AFTER_MESSAGES = _LEAVING | {commands.Ping}  # a subscriber expects the reply behind all acknowledged messages
 _ALWAYS = STAYING | {
     commands.PublishOnce,
     commands.PublishRun,

@@ -7,9 +7,10 @@ backlog while the other pipeline is busy.
 Commands also wait in the backlog in these cases:
 
 - A subscription waits until the upstream node has added its channels or patterns to the gateway's feed. The client
-  therefore cannot miss a message that is published after the confirmation.
-- A subscriber's PING or UNSUBSCRIBE waits for the feed to catch up, so that its reply follows any message that another
-  gateway has already acknowledged to a publisher.
+  therefore cannot miss a message that is published after the confirmation. Most SUBSCRIBE commands run at once instead,
+  because their confirmation waits for a start point in the feed (core/delivery/starts.py).
+- A subscriber's PING waits for the feed to catch up, so that its reply follows any message that another gateway has
+  already acknowledged to a publisher. If the pipeline runs the PING and waits for a read index, that suffices.
 - All commands wait while the gateway is serving an XREAD BLOCK for this client, because the proxy may have to take over
   that read (xread.py).
 
@@ -22,6 +23,7 @@ Subscriptions stay at the gateway while the proxy runs commands, unless a comman
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING, Any
@@ -41,9 +43,9 @@ from riverbus.commands import (
     name_of,
 )
 from riverbus.core.access.rules import bytes_of
+from riverbus.core.delivery.starts import keep_asking, shards_of
 from riverbus.core.gateway.home import NO_HOME, Name
 from riverbus.core.gateway.placement import (
-    AFTER_MESSAGES,
     SUBSCRIBING,
     bare,
     needs_subscriptions,
@@ -52,7 +54,7 @@ from riverbus.core.gateway.placement import (
 )
 from riverbus.core.model.counters import CLIENTS_MEMORY, HOME_LOST
 from riverbus.core.sessions.client_memory import command_bytes
-from riverbus.core.sessions.message_barrier import is_plain_subscriber
+from riverbus.core.sessions.message_barrier import has_redis_subscriptions
 from riverbus.core.sessions.session import Session, client_line
 from riverbus.messages import NULL_ARRAY, ErrorReply, NotAccepted, Reply
 from riverbus.messages.feed import Denied, Sync
@@ -182,8 +184,10 @@ class GatewaySession(Session):
 
     def _starts_at_once(self, command: Command) -> bool:
         """True if the gateway runs the command itself, and need not wait for the feed first."""
-        waits_for_feed = type(command) in AFTER_MESSAGES and self.is_subscriber and self.home.is_attached
-        waits_for_feed = waits_for_feed and not is_plain_subscriber(self)  # its pipeline awaits a read index instead
+        if type(command) is Subscribe:
+            return all(shards_of(self.backend, command.space, name) for name in command.names)
+        waits_for_feed = type(command) is Ping and self.is_subscriber and self.home.is_attached
+        waits_for_feed = waits_for_feed and not has_redis_subscriptions(self)  # the pipeline awaits a read index
         return not waits_for_feed and self._needs_no_names(command)
 
     def _needs_no_names(self, command: Command) -> bool:
@@ -256,17 +260,26 @@ class GatewaySession(Session):
 
     def _run_when_fed(self, count: int, deadline: float = inf) -> None:
         """Runs so many commands, and goes on, once the feed has all that the home has now, or at the deadline."""
-
-        def go_on(_: object) -> None:
-            self._is_syncing = False
-            self.registry.fanout.spill()
-            if not self.is_closed and not self.is_closing:
-                if count:
-                    self._run_here(count)
-                self.go_on()
-
         self._is_syncing = True
+        go_on = partial(self._on_fed, count)
         self.home.request(Sync(0), None, go_on, go_on, deadline)
+
+    def _on_fed(self, count: int, _answer: object = None) -> None:
+        self._is_syncing = False
+        self.registry.fanout.spill()
+        if not self.is_closed and not self.is_closing:
+            if count:
+                self._run_here(count)
+            self.go_on()
+
+    def _await_messages(self) -> None:
+        """Goes on once a PONG from the proxy would follow the same messages as one from the pipeline."""
+        backend = self.backend
+        if has_redis_subscriptions(self):
+            self._is_syncing = True
+            keep_asking(self, partial(backend.await_read_index, backend.view.shards), partial(self._on_fed, 0))
+        else:
+            self._run_when_fed(0, backend.time() + limits.GATEWAY_ANSWER_S)
 
     def _new_names(self, command: Command) -> list[Name]:
         """Returns the names that a command would add to the subscriptions. There are none if it will be refused."""
@@ -297,7 +310,7 @@ class GatewaySession(Session):
         pong_needs_feed = keeps_subscriptions and not is_pinned and Ping in map(type, batch)
         if pong_needs_feed and not self._fed_count:
             self._fed_count = len(batch)
-            self._run_when_fed(0, self.backend.time() + limits.GATEWAY_ANSWER_S)
+            self._await_messages()
             return False
         subscriptions = self._subscriptions() if moves_subscriptions else []
         size += sum([len(name) for _, name, _ in subscriptions])

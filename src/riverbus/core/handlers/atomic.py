@@ -83,8 +83,7 @@ def atomic_plan(
     if not kinds.isdisjoint(LISTINGS) and isolates_listings(session.backend.view):
         queued = yield from _with_logged_listings(session, queued)
         must_be_atomic = True
-    # A subscription would start after the operation, and so miss the messages that follow the transaction's reads.
-    if not must_be_atomic and (commands.Subscribe in kinds or not _has_several_parts(queued)):
+    if not must_be_atomic and not _has_several_parts(queued):
         return None
     if len(queued) > work_max:
         return TRANSACTION_TOO_LONG

@@ -15,10 +15,10 @@ from functools import partial
 from typing import Any
 
 from riverbus import commands
-from riverbus.commands import DurableTarget
+from riverbus.commands import DurableTarget, Order
 from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.durable.connection import Begin, DurableConnection
-from riverbus.core.delivery.replies import PendingReply
+from riverbus.core.delivery.starts import Starts, shards_of
 from riverbus.core.delivery.subscriber import SUBSCRIPTION_US
 from riverbus.core.handlers.parts import parts_of
 from riverbus.core.handlers.reads import answer_after, answer_later, expect
@@ -26,12 +26,15 @@ from riverbus.core.handlers.resuming import resume
 from riverbus.core.loop.steps import NOTHING, Steps, Task
 from riverbus.core.model import refusals
 from riverbus.core.model.rules import NONE
+from riverbus.core.sessions.sequencing import FREE
 from riverbus.core.sessions.session import Session
+from riverbus.core.sessions.transaction import SUBSCRIPTION_CHANGES, QueuedTransaction
 from riverbus.core.sessions.writing import write_to
 from riverbus.limits import (
     DURABLE_TARGETS_MAX,
     KEYS_PER_STEP,
     QUANTUM_US,
+    STEP_WORK,
     SUBSCRIBE_AT_ONCE_US,
     SUBSCRIPTIONS_PER_SESSION_MAX,
 )
@@ -39,6 +42,8 @@ from riverbus.messages import ID_MIN, START_SEQ, ErrorReply, MessageId, Push, Re
 
 _SUBSCRIBED = {"channel": b"subscribe", "pattern": b"psubscribe", "shard": b"ssubscribe"}
 _UNSUBSCRIBED = {"channel": b"unsubscribe", "pattern": b"punsubscribe", "shard": b"sunsubscribe"}
+# These commands use no data, and are answered at once.
+_BESIDE_SUBSCRIPTIONS = SUBSCRIPTION_CHANGES | FREE | {commands.Select, commands.Monitor}
 
 
 def publish(session: Session, command: commands.Publish) -> Reply:
@@ -73,29 +78,43 @@ def subscribe(session: Session, command: commands.Subscribe) -> Reply:
     if session.durable is not None:
         return _subscribe_durably(session, session.durable, space, names)
     cost_us = len(names) * _cost_us(command)
-    if cost_us <= SUBSCRIBE_AT_ONCE_US:
+    is_long = cost_us > SUBSCRIBE_AT_ONCE_US
+    # EXEC has waited for a read index already, and holds messages back until its reply.
+    is_up_to_date = session.pipeline.execution is not None or session.registry.is_sentinel
+    if not is_long:
         session.registry.queue.spend(cost_us)
-        return Several(tuple(_subscribe_now(session, command)))
-    pending = expect(session, is_alone=True)
-    pending.is_muted = False
-    if session.pipeline.execution is None:  # EXEC already holds messages back
-        session.hold_behind(pending.slot)
-    session.registry.spawn(_subscribe_in_steps(session, command, pending))
+        if is_up_to_date or not any(name not in held and shards_of(session.backend, space, name) for name in names):
+            return Several(tuple(_subscribe_now(session, command, None)))
+    pending = expect(session, Order.FREE if is_long else Order.READ, is_alone=is_long)
+    pending.is_muted = False  # confirmations are pushes, which CLIENT REPLY OFF does not suppress
+    starts = None if session.pipeline.execution is not None else session.need_starts()
+    if starts is not None:
+        starts.open(pending, space)
+    confirm = pending.resolve if starts is None else starts.seal
+    if is_long:
+        session.registry.spawn(_subscribe_in_steps(session, command, starts, confirm))
+    else:
+        confirm(Several(tuple(_subscribe_now(session, command, starts))))
+    session.pipeline.update_direct()
     return NOTHING
 
 
-def _subscribe_now(session: Session, command: commands.Subscribe) -> list[Reply]:
-    """Subscribes to all names, and returns the confirmations."""
+def _subscribe_now(session: Session, command: commands.Subscribe, starts: Starts | None) -> list[Reply]:
+    """Subscribes to all names, and returns the confirmations. With `starts`, they wait for their start points."""
     space, names = command
     pushes: list[Reply] = []
     for name in names:
+        if starts is not None and name not in session.subscribed[space]:
+            starts.add(name)
         session.subscribe(space, name)
         pushes.append(Push((_SUBSCRIBED[space], name, _count(session, space))))
     session.pipeline.update_ordinary()
     return pushes
 
 
-def _subscribe_in_steps(session: Session, command: commands.Subscribe, pending: PendingReply) -> Task[None]:
+def _subscribe_in_steps(
+    session: Session, command: commands.Subscribe, starts: Starts | None, confirm: Callable[[Reply], None]
+) -> Task[None]:
     """Subscribes to very many names over several turns, and sends all confirmations after the last turn.
 
     A client that has seen the first confirmation can therefore rely on all of its subscriptions, as in Redis.
@@ -110,9 +129,9 @@ def _subscribe_in_steps(session: Session, command: commands.Subscribe, pending: 
         if not session.registry.has_room_for_subscriptions:
             replies.append(refusals.SUBSCRIPTIONS_FULL)
             break
-        replies += _subscribe_now(session, part)
+        replies += _subscribe_now(session, part, starts)
         yield QUANTUM_US
-    pending.resolve(Several(tuple(replies)))
+    confirm(Several(tuple(replies)))
 
 
 def _subscribe_durably(session: Session, durable: DurableConnection, space: str, names: tuple[bytes, ...]) -> Reply:
@@ -142,6 +161,26 @@ def _subscribe_durably(session: Session, durable: DurableConnection, space: str,
     pending.is_muted = False  # confirmations are pushes, which CLIENT REPLY OFF does not suppress
     session.registry.durable.subscribe(durable, targets, pending, opened)
     return NOTHING
+
+
+def transaction_refusal(session: Session, transaction: QueuedTransaction, is_watching: bool) -> ErrorReply | None:
+    """Returns the reply to EXEC if a transaction that changes subscriptions could not be atomic, or else None.
+
+    Subscriptions change in this process, whereas data is read and written in the log. For example, `MULTI; GET;
+    SUBSCRIBE; EXEC` could miss a change between its two commands. Several changes must also fit into one turn.
+    """
+    if is_watching or not _BESIDE_SUBSCRIPTIONS.issuperset(map(type, transaction.commands)):
+        return refusals.SUBSCRIPTIONS_BESIDE_DATA
+    if transaction.subscription_changes == 1:
+        return None
+    may_wait = session.durable is not None or commands.BusSubscribe in map(type, transaction.commands)
+    if may_wait or transaction.command_count > STEP_WORK:
+        return refusals.SUBSCRIPTIONS_NOT_ATOMIC
+    changes = [each for each in transaction.commands if isinstance(each, commands.Subscribe | commands.Unsubscribe)]
+    emptied = {each.space for each in changes if not each.names}
+    changes += [commands.Unsubscribe(space, tuple(session.subscribed[space])) for space in sorted(emptied)]
+    cost_us = sum([len(each.names) * _cost_us(each) for each in changes])
+    return refusals.SUBSCRIPTIONS_NOT_ATOMIC if cost_us > SUBSCRIBE_AT_ONCE_US else None
 
 
 def _cost_us(command: commands.Subscribe | commands.Unsubscribe) -> int:
@@ -191,7 +230,10 @@ def _count(session: Session, space: str) -> int:
 
 
 def bus_subscribe(session: Session, command: commands.BusSubscribe) -> Reply:
-    """Subscribes from just after `since`, or else from this replica's newest message, and confirms with that ID."""
+    """Subscribes from just after `since`, or else from the newest message, and confirms with that ID.
+
+    Without `since`, the command has waited for a read index (sessions/message_barrier.py).
+    """
     channel, since = command
     held = session.subscribed["bus"]
     if not _is_ready(session) or session.registry.listeners.refuse(session):

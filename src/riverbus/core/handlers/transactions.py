@@ -16,6 +16,7 @@ from riverbus.core.delivery.replies import PendingReply, error_reply
 from riverbus.core.handlers.atomic import Operation, Planned, atomic_plan
 from riverbus.core.handlers.dumps import with_values_unpacked
 from riverbus.core.handlers.parts import first_refusal, is_long_del, put_together, steps_of
+from riverbus.core.handlers.pubsub import transaction_refusal
 from riverbus.core.handlers.reads import answer_after, version_of
 from riverbus.core.handlers.scripts import SCRIPTS, exec_with_scripts
 from riverbus.core.local.state import between_entries
@@ -111,6 +112,8 @@ def exec_(session: Session, command: commands.Exec) -> Reply:
         return refusals.EXEC_ABORTED
     if is_watch_refused:
         return refusals.EXEC_UNGUARDED
+    if transaction.subscription_changes and (refusal := transaction_refusal(session, transaction, bool(watched))):
+        return refusal
     return _execute(session, transaction, watched)
 
 
@@ -134,7 +137,9 @@ def _execute(session: Session, transaction: QueuedTransaction, watched: Mapping[
     if isinstance(plan, ErrorReply):
         return plan
     if plan is None:
-        _begin(session, queued, transaction.bytes).advance()
+        execution = _begin(session, queued, transaction.bytes)
+        execution.may_pause = transaction.subscription_changes < 2
+        execution.advance()
         return NOTHING
 
     is_one_operation = len(plan) == 1 and len(plan[0].positions) == len(queued)

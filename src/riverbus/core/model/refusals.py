@@ -76,6 +76,14 @@ MULTI_NESTED = ErrorReply("ERR MULTI calls can not be nested")
 WATCH_IN_MULTI = ErrorReply("ERR WATCH inside MULTI is not allowed")
 MONITOR_IN_EXEC = ErrorReply("ERR MONITOR isn't allowed for DENY BLOCKING client")
 SSUBSCRIBE_IN_EXEC = ErrorReply("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client")
+SUBSCRIPTIONS_BESIDE_DATA = ErrorReply(
+    "EXECABORT Transaction discarded because of: a transaction that subscribes or unsubscribes can't also watch, read, "
+    "write or publish. Subscribe first, and send the other commands after the confirmation"
+)
+SUBSCRIPTIONS_NOT_ATOMIC = ErrorReply(
+    "EXECABORT Transaction discarded because of: these subscriptions can't change in one step, because they are too "
+    "many, or use BUS.SUBSCRIBE or a durable name. Send the commands without MULTI"
+)
 EXEC_WITHOUT_MULTI = ErrorReply("ERR EXEC without MULTI")
 DISCARD_WITHOUT_MULTI = ErrorReply("ERR DISCARD without MULTI")
 EXEC_ABORTED = ErrorReply("EXECABORT Transaction discarded because of previous errors.")

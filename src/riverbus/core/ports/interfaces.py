@@ -241,6 +241,13 @@ class Backend(Clock, Protocol):
         Such a read needs no round trip if this process has meanwhile sent a write and applied it (decision 66).
         """
 
+    def await_start_point(self, shard: int, done: Done) -> None:
+        """Waits for the point in a shard's log at which a subscription that has arrived by now starts.
+
+        `done(None)` is called after every message that was acknowledged before this call has been fanned out, and
+        before any message that this process sends to the log after this call (core/delivery/starts.py).
+        """
+
     def await_strict_read_index(self, numbers: Iterable[int], done: Done) -> None:
         """Waits for a read index that a quorum confirms. It never uses a leader lease, so it depends on no clock."""
 

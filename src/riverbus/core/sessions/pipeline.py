@@ -7,8 +7,8 @@ and reads because they are answered in order. A command starts when no row of th
 |---------|---------------------------|------------------------------------------------------------------------------|
 | backlog | all                       | an earlier command of the same connection has not started                    |
 | proxy   | all, at a gateway         | the proxy is busy; for a proxied command, the gateway still owes a reply     |
-| feed    | some, at a gateway        | the feed lags (applies to SUBSCRIBE, and a subscriber's PING or UNSUBSCRIBE) |
-| alone   | all                       | an EXEC, a sequence, a script or a blocking command is running               |
+| feed    | some, at a gateway        | the feed lags (applies to some subscriptions, and to a subscriber's PING)    |
+| alone   | all                       | an EXEC, a sequence, a script, a blocking command or a SUBSCRIBE is running  |
 | output  | all                       | more than OUTBOX_HIGH_BYTES of replies have not been written                 |
 | unread  | all except plain writes   | the client has more than OUTBOX_UNREAD_BYTES left to read                    |
 | fetch   | all                       | data for the command's checks is loading from disk or from the upstream node |
@@ -17,7 +17,7 @@ and reads because they are answered in order. A command starts when no row of th
 | work    | writes that are not plain | the connection has too much work in flight (work_window.py)                  |
 | order   | depends on the `Order`    | earlier commands are in flight: for example, any write before a read         |
 | shard   | writes behind others      | the write's shard is full (backpressure.py)                                  |
-| barrier | some, of a subscriber     | acknowledged messages may not have been delivered yet (message_barrier.py)   |
+| barrier | some, on subscriptions    | acknowledged messages may not have been delivered yet (message_barrier.py)   |
 | pops    | reads and scripts         | a blocked client's pop from one of the same keys is in flight                |
 | turn    | all                       | the turn's CPU budget is exhausted                                           |
 
@@ -54,6 +54,7 @@ from riverbus.commands import (
     Pairs,
     Publish,
     Reset,
+    Subscribe,
     XRead,
     count_of,
     declared_names,
@@ -74,7 +75,7 @@ from riverbus.core.ports.writes import Result, ack_of
 from riverbus.core.sessions import stored_rights
 from riverbus.core.sessions.client_memory import ITEM_BYTES, command_bytes, commands_bytes
 from riverbus.core.sessions.long_replies import CHUNK_BYTES, BoundedEncoder, LongReplies
-from riverbus.core.sessions.message_barrier import AFTER_MESSAGES, MessageBarrier, is_plain_subscriber
+from riverbus.core.sessions.message_barrier import MAY_NEED_BARRIER, MessageBarrier, needs_barrier
 from riverbus.core.sessions.sequencing import MAY_OPEN, Sequencing, count_without_sequence
 from riverbus.core.sessions.transaction import Execution, may_write, names_of_exec, refuse
 from riverbus.core.sessions.work_window import WorkWindow
@@ -149,7 +150,7 @@ class Pipeline:
         self._handlers = session.registry.handlers
         self._claims = session.registry.blocked.claims.newest
         self._deferred: DeferredRead | None = None
-        self._barrier: MessageBarrier | None = None  # for the commands that have arrived so far
+        self._barrier: MessageBarrier | None = None  # the newest one
         self._prefetch: Task[None] | None = None  # the task that prefetches the next command's data from disk
         self.backlog: deque[Command] = deque()
         self._backlog_bytes = 0
@@ -230,7 +231,8 @@ class Pipeline:
         """Recomputes whether the connection's commands may bypass this pipeline."""
         session = self._session
         has_plain_reads = session.tracking is None and NO_TOUCH not in session.flags
-        session.is_direct = self._is_ordinary and not self.backlog and has_plain_reads and session.may_be_direct
+        is_free = not self.backlog and session.starts is None
+        session.is_direct = self._is_ordinary and is_free and has_plain_reads and session.may_be_direct
 
     # --- incoming commands --------------------------------------------------------------------------------------------
 
@@ -242,7 +244,8 @@ class Pipeline:
         at = 0
         end = len(commands)
         self._own_ways = 0
-        self._barrier = None  # it was requested before these commands arrived
+        if self._barrier is not None:
+            self._barrier.later_commands += end
         while at < end and not self.backlog:
             started = self._try_start(commands[at], commands, at + 1)
             if not started:
@@ -269,7 +272,7 @@ class Pipeline:
         if session.is_closing:
             return 1  # the command is dropped
 
-        is_occupied = session.is_alone or session.reply_bytes or session.unread_bytes
+        is_occupied = session.is_alone or session.reply_bytes or session.unread_bytes or session.starts is not None
         if is_occupied and self._waits_for_connection(asked):
             return 0
 
@@ -311,7 +314,7 @@ class Pipeline:
         is_busy = session.commands_in_flight or session.writes_in_flight or session.is_blocked
         if is_busy and self._waits_for_earlier(facts, command):
             return 0
-        if type(asked) in AFTER_MESSAGES and is_plain_subscriber(session) and self._waits_for_messages():
+        if type(asked) in MAY_NEED_BARRIER and self._waits_for_messages(asked, len(behind) - at):
             return 0
         if self._claims and self._waits_for_pops(facts, asked, command):
             return 0
@@ -325,7 +328,7 @@ class Pipeline:
     def _waits_for_connection(self, command: Command) -> bool:
         """True if a command must wait for a command that runs alone, or for the client to read its replies."""
         session = self._session
-        if session.is_alone:
+        if session.is_alone or (session.starts is not None and type(command) is not Subscribe):
             return True
         if session.reply_bytes > limits.OUTBOX_HIGH_BYTES:
             session.wants_room = True
@@ -389,6 +392,8 @@ class Pipeline:
         These are the rows `socket` to `shard` of the start rule.
         """
         session = self._session
+        if session.starts is not None:  # only SUBSCRIBE commands are in flight, and they share their read index
+            return False
         order = facts.order if facts.order_of is None else facts.order_of(command, self._backend.shard_of)
         names = names_of_exec(session) if type(command) is Exec else touched_by(command)
         if type(command) is Exec and names:
@@ -412,14 +417,19 @@ class Pipeline:
             return self._backpressure.holds_back(session, names)
         return False
 
-    def _waits_for_messages(self) -> bool:
-        """True until the messages that were acknowledged before the command arrived have been delivered."""
-        if self._session.registry.is_sentinel:
+    def _waits_for_messages(self, command: Command, followers: int) -> bool:
+        """True while a command waits for the messages that were acknowledged before it arrived.
+
+        `followers` is the number of commands that have arrived after it.
+        """
+        session = self._session
+        queued_changes = 0 if session.transaction is None else session.transaction.subscription_changes
+        if session.registry.is_sentinel or not needs_barrier(session, command, queued_changes):
             return False
-        if self._barrier is None:
-            self._barrier = MessageBarrier(self._session)
+        if self._barrier is None or followers < self._barrier.later_commands:
+            self._barrier = MessageBarrier(session)
         if self._barrier.is_passed:
-            self._session.registry.fanout.spill()
+            session.registry.fanout.spill()
         return not self._barrier.is_passed
 
     def _waits_for_pops(self, facts: Facts, asked: Command, command: Command) -> bool:

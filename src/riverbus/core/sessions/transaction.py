@@ -3,7 +3,8 @@
 `atomic_plan` turns a transaction into one Raft log operation per shard. An operation is all or nothing, and no other
 client's command runs in the middle of it. WATCH is checked by comparing key versions. With WATCH, all keys must be in
 one shard, or the transaction is rejected before anything runs. Commands that cannot be part of an operation, such as
-PING, SUBSCRIBE and INFO, run after the operations, but their replies keep their positions in the array.
+PING and INFO, run after the operations, but their replies keep their positions in the array. A transaction that changes
+subscriptions has no operation, because it may use no data (handlers/pubsub.py).
 
 Some transactions need no operation, for example one with a single read, or one that only reads and publishes in several
 shards. Their commands follow the same ordering rules as commands outside a transaction (`Order`).
@@ -24,6 +25,8 @@ from riverbus._native import size_of
 from riverbus.commands import (
     FACTS,
     Answered,
+    BusSubscribe,
+    BusUnsubscribe,
     Command,
     Eval,
     Exec,
@@ -31,7 +34,9 @@ from riverbus.commands import (
     Order,
     Publish,
     Select,
+    Subscribe,
     Transaction,
+    Unsubscribe,
     Watch,
     count_of,
     in_database,
@@ -72,12 +77,13 @@ FEW_WRITES = 64  # an EXEC of so many may be in flight beside other writes of it
 _WEIGHED_BYTES_PER_US = 48  # by `reply_bytes`, if the reply's items are short
 QUEUED = Status("QUEUED")
 _RUNS = frozenset((Several, Repeated, RunIds))  # replies to several commands
+SUBSCRIPTION_CHANGES = frozenset((Subscribe, Unsubscribe, BusSubscribe, BusUnsubscribe))
 
 
 class QueuedTransaction:
     """The commands that MULTI gathers."""
 
-    __slots__ = ("_budget", "bytes", "command_count", "commands", "is_failed")
+    __slots__ = ("_budget", "bytes", "command_count", "commands", "is_failed", "subscription_changes")
 
     def __init__(self, budget: RequestBudget) -> None:
         self._budget = budget
@@ -85,6 +91,7 @@ class QueuedTransaction:
         self.command_count = 0  # as the client counts: a Publish counts once for each payload
         self.is_failed = False  # something was refused: EXEC will be, too
         self.bytes = 0
+        self.subscription_changes = 0  # such commands, except SSUBSCRIBE, which only fails in a transaction
 
     @property
     def held_bytes(self) -> int:
@@ -104,6 +111,8 @@ class QueuedTransaction:
             error = self._budget.explained(TRANSACTION_TOO_LARGE)
             return error if count == 1 else Several((error,) * count)
         self.commands.append(command)
+        if type(command) in SUBSCRIPTION_CHANGES:
+            self.subscription_changes += not (type(command) is Subscribe and command.space == "shard")
         return QUEUED if count == 1 else Several((QUEUED,) * count)
 
     def queue_writes(self, session: Session, before: Command, commands: Sequence[Command], at: int) -> int:
@@ -150,6 +159,7 @@ class Execution:
         "_session",
         "_whole",
         "is_ready",
+        "may_pause",
         "slots",
     )
 
@@ -163,6 +173,7 @@ class Execution:
         self._orders = [0] * len(Order)  # how many of those have each order
         self._reply_bytes = 0
         self.is_ready = True
+        self.may_pause = True  # if False, the commands run in one turn, so that no message comes between them
 
     @property
     def is_closed(self) -> bool:
@@ -214,7 +225,7 @@ class Execution:
         is_pipelined_write = order is Order.WRITE and self.slots
         if is_pipelined_write and session.pipeline.is_held_back(touched_by(command)):
             return True
-        if session.registry.queue.left <= 0:
+        if session.registry.queue.left <= 0 and self.may_pause:
             session.want_turn()
             return True
         return False

@@ -174,11 +174,13 @@ class ReplicaHost:
         shard = self.shards[replica.shard]
         origin = self._origin
         self.applied_entries += 1
+        is_early = index > replica.applied_index
+        if shard.later_entries.waits and not is_early:
+            shard.later_entries.on_reached(index)
         for command_name, error in applied.failed_reads:
             self._registry.scripting.on_command_error(command_name, error)
         if applied.has_new_view:
             self._local.push_view(replica.shard)
-        is_early = index > replica.applied_index
         if self._journal.is_on:
             term = replica.term if is_early else replica.applied_term
             self._journal.add(shard.number, index, term, applied, origin, is_early)
@@ -278,6 +280,7 @@ class ReplicaHost:
         engine = self._engine
         if replica.leader:
             self._journal.on_leader(replica.shard, replica.term, replica.leader)
+        self.shards[replica.shard].later_entries.forget()
         self.shards[replica.shard].read_indexes.on_leader()
         self.shards[replica.shard].election.on_leader()
         engine.drafters[replica.shard].reset()
@@ -294,10 +297,10 @@ class ReplicaHost:
         engine.disk.expect_room(engine.timers.now)  # the old snapshot and the old log can now be deleted
         engine.maintenance.history.on_replaced(replica.shard, old)
         shard.route.on_snapshot(replica.applied_index)
-        shard.barriers.on_applied()
         engine.forwarded_writes.users_changed = self._users_index()
         engine.membership.follow_stored()
         self.in_memory.on_rules(shard)
         report_replacement(self._registry, replica.shard, old, replica.machine)
         engine.feeds.on_state_replaced(replica, is_rewound=False)
+        shard.barriers.on_applied()  # a subscription that starts now must not catch up on what the snapshot skipped
         shard.install.free(old)
