@@ -131,6 +131,7 @@ PLANTED: list[tuple[str, str, Callable[[list[Event]], list[Event]]]] = [
     ("C35", "a connected plain subscriber lacks the last message", with_plain_subscriber(range(6, COUNT - 1))),
     ("C35", "a plain subscriber lacks its first message", with_plain_subscriber(range(7, COUNT))),
     ("C35", "a hole before the disconnect", with_plain_subscriber([6, 8], "end")),
+    ("C36", "a message from before the subscription", with_plain_subscriber(range(4, COUNT))),
     ("C35", "a gap notification that was not asked for", with_plain_subscriber(range(6, COUNT), "gap")),
 ]
 

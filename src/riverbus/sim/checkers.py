@@ -1,6 +1,6 @@
 """Checks the history of what clients observed against the guarantees of the bus.
 
-`check(events)` applies rules C1 to C10, C22 and C35 to one history and returns the violations. simulator.md
+`check(events)` applies rules C1 to C10, C22, C35 and C36 to one history and returns the violations. simulator.md
 defines the rule numbers. Each rule is a function, and has a test with a deliberately planted violation. The simulator
 and the tests that use real processes share these rules.
 
@@ -21,7 +21,7 @@ from typing import Literal, NamedTuple
 
 from riverbus.limits import PUBLISH_WINDOW_MS_MAX
 from riverbus.messages import ID_MIN, MessageId
-from riverbus.sim.subscriber_checker import everything_or_disconnected
+from riverbus.sim.subscriber_checker import everything_or_disconnected, nothing_earlier
 
 Operation = Literal[
     "publish",  # one publish: value, result, and its id if the reply had one
@@ -378,6 +378,7 @@ CHECKERS: dict[str, Checker] = {
     "C10": freshness,
     "C22": together,
     "C35": everything_or_disconnected,
+    "C36": nothing_earlier,
 }
 
 

@@ -20,8 +20,7 @@ from riverbus.sim.gateway_checker import FOR_VISITORS
 from riverbus.sim.gateway_streams import stream_clients
 from riverbus.sim.process import SimProcess
 from riverbus.sim.reconnecting import Pause, Reconnecting, Subscribing
-from riverbus.sim.subscriber_checker import PLAIN
-from riverbus.sim.workload import Publisher, value_of
+from riverbus.sim.workload import Publisher, record_confirmation, value_of
 from riverbus.wire.redis.parsing import GAP_CHANNEL
 
 COUNTED = b"counted"  # every watcher subscribes to it
@@ -47,6 +46,7 @@ class Watcher(AtGateway, Subscribing):
         """
         super().__init__(world, name, seeds)
         self.is_confirmed = False
+        self._sent_at = 0.0
         self._own = own
         self._has_pattern = self.random.random() < 0.3
         self._checker = world.gateway_checker
@@ -67,6 +67,7 @@ class Watcher(AtGateway, Subscribing):
     def on_connected(self) -> None:
         if self._own is not None and self.connection is not None:
             self._own.crowd = self.connection.session
+        self._sent_at = self.world.clock.now
         names = [b"channel-*"] if self._has_pattern else [channel.encode() for channel in self.world.channels]
         verb = b"PSUBSCRIBE" if self._has_pattern else b"SUBSCRIBE"
         self.send(command(verb, *names) + command(b"SUBSCRIBE", COUNTED))
@@ -92,7 +93,7 @@ class Watcher(AtGateway, Subscribing):
             observer = self.world.observer
             for channel in self._channels_of(name):
                 self._due[channel] = max([observer.last_id(channel.encode()), *observer.restore_gaps])
-                self.record("subscribe", channel, PLAIN, self._due[channel])
+                record_confirmation(self, channel, self._sent_at, self._due[channel])
 
     def _channels_of(self, name: bytes) -> list[str]:
         return self.world.channels if name.endswith(b"*") else [] if name == COUNTED else [name.decode()]

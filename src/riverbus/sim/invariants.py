@@ -28,8 +28,8 @@ INVARIANTS = (
     Invariant("C1 C2 C3 C4", "No acknowledged message is lost, and no message is duplicated or invented."),
     Invariant("C5 C6 C7", "Subscribers receive messages in order, and are notified of every gap."),
     Invariant(
-        "C35",
-        "A plain subscriber either receives every message or is disconnected.",
+        "C35 C36",
+        "A plain subscriber receives no earlier message, and every later one unless it is disconnected.",
         lambda it: it.swarm.has_non_durable_subscribers or it.gateways,
     ),
     Invariant("C8 C9 C10 L1 L2", "Publishes and reads are linearizable."),

@@ -4,7 +4,7 @@
   publishers retry rejected or unanswered publishes, and some disconnect before the reply arrives.
 - A `Reader` occasionally reads a whole channel or its newest part, each time at a different node.
 - A `Follower` uses BUS.SUBSCRIBE ... SINCE, and resumes at another node from its last message ID.
-- A `Listener` uses plain SUBSCRIBE, and sometimes stops reading.
+- A `Listener` uses plain SUBSCRIBE, and sometimes stops reading or subscribes again at another node.
 - A `DurableSubscriber` uses SUBSCRIBE with a durable name.
 
 Subscribers sometimes stop reading, or vanish without closing their connection. The seed determines all of these
@@ -31,6 +31,7 @@ from riverbus.sim.subscriber_checker import PLAIN
 from riverbus.wire.redis.parsing import GAP_CHANNEL
 
 _TAIL_COUNT = 30
+_HOPS = 8
 _new = tuple.__new__  # makes an id, or an event, in half the time
 
 
@@ -191,6 +192,13 @@ class Publisher(Reconnecting):
         self.world.record(_new(Event, event))
 
 
+def record_confirmation(client: Subscribing, channel: str, sent_at: float, due_after: MessageId | None = None) -> None:
+    """Records that a plain subscription, which the client sent at `sent_at`, is confirmed (subscriber_checker.py)."""
+    world = client.world
+    session, node = client.session(), client.node_id
+    world.record(Event(sent_at, world.clock.now, session, "subscribe", channel, PLAIN, id=due_after, node=node))
+
+
 class ChannelSubscriber(Subscribing):
     """A Redis client that records the messages and gap notifications of one channel."""
 
@@ -225,18 +233,36 @@ class ChannelSubscriber(Subscribing):
 
 
 class Listener(ChannelSubscriber):
-    """Uses plain SUBSCRIBE, and sometimes stops reading. It must receive everything or be disconnected (C35)."""
+    """Uses plain SUBSCRIBE, and sometimes stops reading. It must receive everything or be disconnected (C35).
+
+    Now and then it subscribes anew several times in a row, so that some subscriptions meet a node that lags (C36).
+    """
 
     def __init__(self, world: SimCluster, name: str, channel: str) -> None:
+        self._sent_at = 0.0
+        self._hops = 0  # so many more times it leaves shortly after its confirmation
         super().__init__(world, name, channel)
         self.now_and_then((7.0, 12.0), self._doze, first_s=(1.0, 5.0))
+        self.now_and_then((10.0, 20.0), self._begin_hopping, first_s=(0.5, 15.0))
+
+    def _begin_hopping(self) -> None:
+        self._hops = _HOPS
+        self._hop(self.connections)
+
+    def _hop(self, connections: int) -> None:
+        if self.connections == connections and not self.is_stopped:
+            self._hops -= 1
+            self.leave()
 
     def on_connected(self) -> None:
+        self._sent_at = self.world.clock.now
         self.send(command(b"SUBSCRIBE", self.channel.encode()))
 
     def on_reply(self, reply: object) -> None:
         if isinstance(reply, list) and reply[0] == b"subscribe":
-            self.record("subscribe", self.channel, PLAIN, None)
+            record_confirmation(self, self.channel, self._sent_at)
+            if self._hops > 0:
+                self.world.clock.after(0.1, partial(self._hop, self.connections))
         else:
             super().on_reply(reply)
 
