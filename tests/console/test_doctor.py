@@ -181,7 +181,6 @@ PLANTED = {
     "uneven": (with_node("1", leads_least=5), "node 1 leads 5 shards, and node 3 leads 2"),
     "releases": (with_node("3", release="1.1"), "1.0 on node 1, 2; 1.1 on node 3"),
     "upgrade_unfinished": (with_node("1", warnings={UPGRADE: "not finished: finalize"}), "not been finalized"),
-    "stream_and_channel": (with_node("1", warnings={"stream and channel": "one log, a: b: set it"}), "one log, a: b"),
     "configurations": (with_node("1", warnings={"configuration of node 3": ODD}), "differs from that of node 1"),
     "warning": (with_node("2", warnings=WARNED), "clients take much"),
     "python": (with_node("2", is_optimised=False), "compiled without"),
@@ -375,6 +374,6 @@ def test_why_a_node_is_refused_is_named_before_a_lost_disk(field: str, text: str
     assert finding.cure.startswith(f"{cure} ({text}); otherwise restart the node")
 
 
-@pytest.mark.parametrize(("name", "code"), [("stream_and_channel", 0), ("uneven", 1), ("node_down", 2)])
+@pytest.mark.parametrize(("name", "code"), [("edge_restarted", 0), ("uneven", 1), ("node_down", 2)])
 def test_the_exit_code_follows_the_worst_finding(name: str, code: int) -> None:
-    assert exit_code(examine(PLANTED["stream_and_channel"][0]) + examine(PLANTED[name][0])) == code
+    assert exit_code(examine(PLANTED["edge_restarted"][0]) + examine(PLANTED[name][0])) == code

@@ -108,7 +108,7 @@ async def test_a_node_below_the_served_level_refuses_everybody_and_logs_its_rais
     finally:
         await node.close()
     raises = [call.kwargs for call in log.info.call_args_list if "was upgraded" in call.args[0]]
-    assert raises == [{"from_level": 5, "to_level": 14}]
+    assert raises == [{"from_level": 5, "to_level": 15}]
 
 
 async def test_a_promise_runs_on_the_uptime_and_not_on_the_time_of_the_turn(tmp_path: Path, monkeypatch) -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import fcntl
 import json
+import re
 import sys
 import tarfile
 from collections.abc import Iterator
@@ -19,6 +20,7 @@ from tempfile import TemporaryDirectory, gettempdir
 
 from redis.asyncio import Connection
 
+from riverbus.features import APART_BY_DEFAULT
 from tests.kit.cluster import Cluster, Node, make_cluster, supervised
 from tests.kit.deadlines import deadline
 from tests.kit.waiting import until
@@ -100,7 +102,12 @@ def commands_of(part: str, level: int) -> tuple[list[str], list[str]]:
             if first_level <= level:
                 all_writes += [line.replace("$", part + tag) for line in writes]
                 all_reads += [line.replace("$", part + tag) for line in reads]
-    return all_writes, all_reads
+    return all_writes, on_channels(all_reads) if level >= APART_BY_DEFAULT else all_reads
+
+
+def on_channels(reads: list[str]) -> list[str]:
+    """Adds the option with which a stream command reads a channel's history. Older releases did not need it."""
+    return [re.sub(r"^XRANGE \S*chat - \+$", r"\g<0> CHANNEL", read) for read in reads]
 
 
 async def has_snapshots(cluster: Cluster, applied: list[int]) -> bool:

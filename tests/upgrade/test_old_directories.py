@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import re
 import tarfile
 import time
 from contextlib import closing
@@ -15,12 +14,12 @@ import pytest
 from riverbus.core.model.levels import SERVED_MIN
 from tests.faults.preload import Control, built
 from tests.kit.cluster import Cluster, operate, supervised
-from tests.upgrade.old_directories import DIRECTORY, ask, at_fixed_ports
+from tests.upgrade.old_directories import DIRECTORY, ask, at_fixed_ports, on_channels
 from tests.upgrade.test_rolling_upgrade import BEFORE, THIS, install
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(300)]
 
-LEVELS = {"5e09e3d": 1, "73367993": 9, "7810a38a": 11, "af87c989": 12, "e9620846": 13, "409feb24": 14}
+LEVELS = {"5e09e3d": 1, "73367993": 9, "7810a38a": 11, "af87c989": 12, "e9620846": 13, "409feb24": 14, "1f9f977d": 15}
 UNSERVED = [commit for commit, level in LEVELS.items() if level < SERVED_MIN]
 RAISED = "the data was upgraded to a newer format version"
 
@@ -47,8 +46,7 @@ def cluster(commit, count, tmp_path, library):
 async def assert_serves(nodes):
     """Checks that each node replies as the old release did, and takes writes that all nodes see."""
     recorded = json.loads(nodes[0].data.with_name("replies.json").read_text())
-    # Stream commands read a channel's history only on request, unlike in the old release.
-    reads = [re.sub(r"^XRANGE \S*chat - \+$", r"\g<0> CHANNEL", read) for read in recorded["reads"]]
+    reads = on_channels(recorded["reads"])
     for node in nodes:
         assert await ask(node, reads) == recorded["replies"]
         for name in ("snapshot{a}", "tail{b}"):
@@ -112,7 +110,7 @@ async def test_the_step_waits_for_a_lost_voter_until_an_operator_does_without_it
 
 @pytest.mark.long
 @pytest.mark.needs(Path(BEFORE.python))
-@pytest.mark.parametrize(("commit", "count"), [("af87c989", 3)])
+@pytest.mark.parametrize(("commit", "count"), [("409feb24", 3)])
 async def test_the_first_upgraded_node_finishes_an_upgrade_that_was_never_finalized(cluster):
     for node in cluster.nodes:
         node.program, node.python = BEFORE

@@ -20,7 +20,6 @@ from riverbus.core.model.counters import CLIENTS_MEMORY, REPLIES_UNREAD, TOO_MAN
 from riverbus.core.pusher.provider_keys import FAILING_JWKS
 from riverbus.core.pusher.served_apps import UNSERVED_APPS
 from riverbus.core.sessions.relay_problems import RELAY_OF
-from riverbus.core.state.streams.stream import MIXED
 
 
 def _other_warnings(facts: Facts) -> Iterator[Fields]:
@@ -662,14 +661,6 @@ TABLE: tuple[Trouble | Alert, ...] = (
         "you can still roll back, but these features are unavailable: {features}",
         "once all nodes and edges run the new release and you no longer need to roll back, run: riverbus upgrade "
         "finalize",
-    ),
-    Trouble(
-        "stream_and_channel",
-        Warned(MIXED, headline="XADD and PUBLISH write to one log"),
-        "{what}",
-        "readers of the stream also receive the published messages, and MAXLEN counts them",
-        "{cure}",
-        severity="note",
     ),
     Trouble(
         "configurations",

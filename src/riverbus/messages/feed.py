@@ -198,7 +198,7 @@ class EndProxy(Record, tag=24):
     """Ends a proxy, in one of these ways.
 
     `hang_up`: the client sends nothing more. `drain`: the gateway is about to stop. `release`: the proxy is not needed.
-    `stop`, from level 14 on: the gateway closes the connection, so no more commands may start.
+    `stop`: the gateway closes the connection, so no more commands may start.
     """
 
     client: Number
@@ -349,7 +349,7 @@ class Pulse(Record, tag=43):
     is_cut_off: bool = False  # it reaches no majority now
     wait_s: float = FAILOVER_WAIT_S  # its setting, and the time that long transactions have taken meanwhile
     request_bytes: int = REQUEST_BYTES_MAX  # see core/model/request_budget.py
-    sends_away: bool = False  # it disconnects its listeners (core/observe/fitness.py). Release 0.8 ignores this
+    sends_away: bool = False  # it disconnects its listeners (core/observe/fitness.py)
 
 
 class LastResortPulse(Pulse, tag=61):

@@ -166,7 +166,7 @@ def test_an_entry_of_a_level_that_is_not_known_changes_nothing_and_names_what_to
         UnknownEntry, match=f"level {LEVEL + 1} is in force, and this release knows levels up to {LEVEL}: install"
     ) as caught:
         machine.apply(1, entry_of(1, command))
-    assert isinstance(command, LevelSet) or "install Riverbus 0.10" in str(caught.value)
+    assert isinstance(command, LevelSet) or "install Riverbus 0.9" in str(caught.value)
     assert (machine.applied_index, machine.keyspace.tables.membership, machine.level) == (0, None, 1)
 
 

@@ -12,7 +12,7 @@ from riverbus.core.model.membership import Membership, NodeFacts, founded
 from riverbus.runtime.config.channel_rules import stated_of
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.disk.identity import Identity
-from riverbus.runtime.peers.handshake import Handshake, State, hello_of, judge
+from riverbus.runtime.peers.handshake import _SIDES, Handshake, State, hello_of, judge
 from riverbus.wire.peers.frame_types import Accepted, Frame, Hello, OtherVersion, Ping, Proof, Refusal, Refused, Role
 from riverbus.wire.peers.frames import FrameError
 
@@ -264,18 +264,9 @@ def test_a_secret_matches_whatever_its_line_endings_and_byte_order_mark(text) ->
         dialer, acceptor = side(identity_of(1), 2, 1, True, dialers), side(identity_of(2), 1, 2, False, acceptors)
         proofs = [frame for frame in converse(dialer, acceptor) if isinstance(frame, Proof)]
         assert dialer.state is acceptor.state is State.DONE
-        assert proofs == [dialer._proof(by, form=plain) for by in (True, False)]
+        assert proofs == [Proof(dialer._transcript().proof(each, plain)) for each in (_SIDES[True], _SIDES[False])]
     config = Config(flags={"user": [{"password": "pw"}]})
     assert stated_of(config, saved) == stated_of(config, plain)
-
-
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"])
-@pytest.mark.parametrize("text", SAVED)
-def test_a_node_of_0_8_may_prove_the_secret_with_the_bytes_of_its_file(encoding, text) -> None:
-    dialer, acceptor = side(identity_of(1), 2, 1, True), side(identity_of(2), 1, 2, False, b"one\ntwo")
-    dialer._secrets = (text.encode(encoding).strip(),)
-    converse(dialer, acceptor)
-    assert dialer.state is acceptor.state is State.DONE
 
 
 def test_every_byte_of_a_binary_secret_counts() -> None:

@@ -37,7 +37,6 @@ from riverbus.core.ports.interfaces import Clock, Links
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.streams.stream import MIXED, mixed_warnings
 
 _ROLES = {0: "follower", 1: "candidate", 2: "leader", 3: "pre-candidate"}
 assert LEADER == 2, "the names of roles must be in the order of raft-rs' StateRole"
@@ -105,14 +104,9 @@ def node_status(engine: StatusSource) -> Status:
         jwks_failing=len(engine.pusher.provider_keys.troubles()),
         history_cut=dict(engine.maintenance.retention.cut),
         writes_refused=dict(engine.maintenance.retention.refused),
-        warnings=alarming(warnings),
+        warnings=list(warnings.values()),
         warnings_by_subject=warnings,
     )
-
-
-def alarming(warnings: dict[str, str]) -> list[str]:
-    """Returns the warnings that monitoring sees. Those about valid use are only for the log and the doctor."""
-    return [text for subject, text in warnings.items() if subject != MIXED]
 
 
 def gateway_status(pusher: PusherService, home: int, reasons: list[str]) -> Status:
@@ -124,7 +118,7 @@ def gateway_status(pusher: PusherService, home: int, reasons: list[str]) -> Stat
         home=home,
         ready=not reasons,
         reasons=reasons,
-        warnings=alarming(warnings),
+        warnings=list(warnings.values()),
         warnings_by_subject=warnings,
         sessions=sessions_status(registry),
     )
@@ -342,6 +336,5 @@ def node_warnings(engine: StatusSource) -> dict[str, str]:
         **engine.maintenance.history.warnings(),
         **engine.maintenance.repair.warnings(),
         **snapshot_warnings(engine.shards),
-        **mixed_warnings((each.replica.machine.keyspace, engine.time_ms(each.number)) for each in engine.shards),
         **engine.noticed,
     }

@@ -1,7 +1,6 @@
 """Identifies the operation at which a bug interrupted a log entry, and can remove that operation from the entry.
 
-A read changes nothing, so a bug in a read outside a transaction fails only that read. Operations are removed only
-during an offline salvage (docs/decisions/0059-a-failing-write-is-set-aside-offline.md).
+Operations are removed only during an offline salvage (docs/decisions/0059-a-failing-write-is-set-aside-offline.md).
 """
 
 from __future__ import annotations
@@ -10,11 +9,8 @@ from collections.abc import Container
 from typing import NamedTuple
 
 from riverbus.commands import FACTS, Transaction, Unreadable, name_of
-from riverbus.core.model.refusals import INTERNAL_ERROR
 from riverbus.core.state.entries import Batch, Entry
 from riverbus.core.state.operations import AnyCommand
-from riverbus.core.state.scratch import EntryScratch
-from riverbus.messages import ErrorReply
 
 Address = tuple[int, int]  # the number of a batch in its entry, and of an operation in that batch
 PROCEDURE = "docs/operate/backup.md#when-one-write-stops-every-node"
@@ -41,12 +37,6 @@ class FailedOperation(NamedTuple):
     def describe(self, shard: int, term: int) -> str:
         where = "" if self.address is None else f" (batch {self.address[0]}, operation {self.address[1]})"
         return f"shard {shard}, entry {self.entry}, term {term}: {self.error} in {self.command}{where}"
-
-
-def fail_read(entry: EntryScratch, read: AnyCommand, error: Exception) -> ErrorReply:
-    """Records a read's bug for the node to report, and returns the read's reply."""
-    entry.failed_reads.append((name_of(read), error))
-    return INTERNAL_ERROR
 
 
 def _name(operation: AnyCommand) -> str:

@@ -29,7 +29,7 @@ from riverbus.core.loop.steps import whole
 from riverbus.core.model.levels import FAILED_READS
 from riverbus.core.state import pubsub
 from riverbus.core.state.execute import READS, WRITES
-from riverbus.core.state.failed_operations import NOT_BUGS, fail_read
+from riverbus.core.state.failed_operations import NOT_BUGS
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.replies import OUT_OF_MEMORY, TOO_MUCH_WORK, Deferred, Outcome, together
@@ -61,7 +61,7 @@ def execute_sequence(space: Keyspace, sequence: Transaction) -> Lookups[Outcome]
             except NOT_BUGS:
                 raise
             except Exception as error:  # noqa: BLE001 - a bug in a read must not stop every replica
-                outcome = fail_read(entry, command, error)
+                outcome = entry.fail_read(command, error)
                 if space.level < FAILED_READS:
                     break
             size = 0 if type(outcome) is int else len(outcome) if type(outcome) is bytes else _size_of(outcome)

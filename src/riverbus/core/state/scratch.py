@@ -13,9 +13,12 @@ from contextlib import contextmanager
 from msgspec import Struct, field
 from xxhash import xxh3_64_hexdigest
 
+from riverbus.commands import name_of
+from riverbus.core.model.refusals import INTERNAL_ERROR
 from riverbus.core.ports.results import Event
 from riverbus.core.state.entries import Batch
-from riverbus.messages import Reply
+from riverbus.core.state.operations import AnyCommand
+from riverbus.messages import ErrorReply, Reply
 
 
 class EntryScratch(Struct):
@@ -57,6 +60,11 @@ class EntryScratch(Struct):
         if not self._tag:
             self._tag = xxh3_64_hexdigest(b"".join(self.lineage)).encode()
         return self._tag
+
+    def fail_read(self, read: AnyCommand, error: Exception) -> ErrorReply:
+        """Records a read's bug for the node to report, and returns the read's reply."""
+        self.failed_reads.append((name_of(read), error))
+        return INTERNAL_ERROR
 
     @contextmanager
     def admitted(self) -> Iterator[None]:

@@ -159,7 +159,6 @@ class Retention:
         self._short: dict[str, dict[int, tuple[float, int]]] = {lack: {} for lack in LACKS}
         self._refused_at = dict.fromkeys(LACKS, -inf)  # when a write to a key or stream was refused last
         self._keys_refused_at = -inf
-        self._short_keys: dict[int, tuple[float, int]] = {}  # like `_short`, for the idempotency keys of publishes
 
     def on_tick(self) -> None:
         self._balance([shard for shard in self._shards if shard.replica.is_leader])
@@ -238,19 +237,17 @@ class Retention:
         replica = shard.replica
         machine = replica.machine
         cut = replica.machine.store.cut
-        keys, kept = machine.keyspace.tables.publish_keys, machine.keyspace.tables.kept_keys
+        kept = machine.keyspace.tables.kept_keys
         refusals = cut.refused, shard.store.disk_refusals
-        counts = (cut.count, cut.bytes, cut.age, cut.memory, cut.disk, *refusals, keys.pushed_out, kept.refused)
+        counts = (cut.count, cut.bytes, cut.age, cut.memory, cut.disk, *refusals, kept.refused)
         seen_machine, seen_counts = self._seen.get(shard.number, (None, ()))
         self._seen[shard.number] = machine, counts
         if seen_machine is not machine or not replica.has_committed_in_term:
             return  # entries that a start replays were counted before the restart
         growth = [now - before for now, before in zip(counts, seen_counts, strict=True)]
-        *dropped, by_memory, by_disk, pushed_out, refused_keys = growth
+        *dropped, by_memory, by_disk, refused_keys = growth
         if refused_keys:
             self._keys_refused_at = self._timers.now
-        if pushed_out:
-            self._short_keys[shard.number] = self._timers.now, keys.reach_ms
         newly = dict(zip(REASONS, dropped, strict=True))
         for reason, count in newly.items():
             self.cut[reason] += count
@@ -292,11 +289,6 @@ class Retention:
                     f"history is trimmed early because of insufficient {lack}: some channels retain only "
                     f"{min(reaches) / 1000:g} s, regardless of their rules; {advice}"
                 )
-        if reaches := [reach_ms for at, reach_ms in self._short_keys.values() if now - at < RECENT_S]:
-            found["idempotency keys"] = (
-                f"idempotency keys are evicted before their window ends, after {min(reaches) / 1000:g} s: a later "
-                "retry with the same key is stored twice; finalize the upgrade, or shorten the rules' window"
-            )
         if now - self._keys_refused_at < RECENT_S:
             found["idempotency keys"] = (
                 "idempotency keys have used up their memory: publishes with new keys are refused; "

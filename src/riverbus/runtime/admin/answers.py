@@ -137,7 +137,7 @@ class AppsAnswer(TypedDict):
 
 class AppSettings(_App):
     has_old_secret: bool
-    secret_id: NotRequired[str]  # changes whenever the secret does. Release 0.8 omits it
+    secret_id: str  # changes whenever the secret does
     settings: dict[str, Any]  # all fields of [[app]] but the secrets
     http: str  # the URL of this node's port for browsers and backends
     streams: NotRequired[str]  # a stream's URL is this, a slash and its name

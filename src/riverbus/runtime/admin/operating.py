@@ -23,7 +23,6 @@ from riverbus.core.delivery.reports import name_of_text
 from riverbus.core.model.membership import Refusal as Refused
 from riverbus.core.model.status import BackupInventory
 from riverbus.core.observe.explain.joining import Answers, counts_of, timeline_of
-from riverbus.core.observe.health import alarming
 from riverbus.core.pusher.publishing import BadRequest
 from riverbus.messages import BusError, DiskFull, NotAccepted, OutcomeUnknown
 from riverbus.quoting import echoed
@@ -70,7 +69,7 @@ async def _reload(node: AdminNode, given: Given) -> object:
     except ConfigError as error:
         raise Refusal(*error.problems, status=400) from None
     await node.confirm_reloads()
-    return Reload(taken=reloaded.taken, needs_restart=reloaded.needs_restart, warnings=alarming(node.warnings()))
+    return Reload(taken=reloaded.taken, needs_restart=reloaded.needs_restart, warnings=list(node.warnings().values()))
 
 
 async def _members(node: AdminNode, given: Given) -> object:

@@ -28,7 +28,6 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from riverbus.console import static_files
 from riverbus.core.model.status import Status
-from riverbus.core.observe.health import alarming
 from riverbus.limits import HTTP_BACKLOG
 from riverbus.messages import BusError
 from riverbus.runtime.admin.guards import Guard
@@ -72,7 +71,7 @@ def _monitoring(
         found = guard.shown(request, {"reasons": reasons, "warnings": source.warnings() if may_read else {}})
         answer: dict[str, object] = {"ready": not reasons, "reasons": found["reasons"]}
         if may_read:
-            answer["warnings"] = alarming(found["warnings"])
+            answer["warnings"] = list(found["warnings"].values())
         # A query, because older releases ignore it: one probe serves before and after an upgrade.
         is_excused = request.query_params.get("allow") == "full-disks" and source.is_last_resort()
         return JSONResponse(answer, 503 if reasons and not is_excused else 200)

@@ -83,7 +83,7 @@ Key = Annotated[str, Field(pattern=r"^[A-Za-z0-9_\-]{1,64}$")]
 HookPattern = Annotated[str, Field(min_length=1, max_length=50), AfterValidator(event_pattern)]
 Origin = Annotated[str, _unless_stored("origins", origin_pattern)]
 NamePattern = Annotated[str, AfterValidator(name_pattern)]
-# 0 removes the limit. It becomes a rate that no client reaches, which nodes and edges of 0.8 understand too.
+# 0 removes the limit. It becomes a rate that no client reaches.
 ClientRate = Annotated[int, Field(ge=0), AfterValidator(lambda rate: rate or 1_000_000)]
 Retry = Annotated[int, BeforeValidator(parse_duration), Field(ge=0, le=24 * 3_600_000)]
 Grace = Annotated[int, BeforeValidator(parse_duration), Field(ge=0, le=60_000)]

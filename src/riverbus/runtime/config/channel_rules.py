@@ -13,7 +13,7 @@ from riverbus.core.model.rules import APART, ChannelRule, Rules, cache_rule
 from riverbus.limits import NODE_RETAINED_BYTES_DEFAULT
 from riverbus.runtime.config.apps import AppSection
 from riverbus.runtime.config.config import Config
-from riverbus.runtime.config.passwords import forms_of
+from riverbus.runtime.config.passwords import normalized
 from riverbus.runtime.config.suspect_settings import Action
 from riverbus.runtime.config.text import texts_of
 from riverbus.runtime.config.units import format_bytes
@@ -55,7 +55,7 @@ def eviction_of(config: Config) -> Eviction:
 
 def stated_of(config: Config, secret: bytes) -> dict[str, str]:
     """Settings that should be equal on all nodes, by name. `secret` is the cluster's."""
-    secret = forms_of(secret)[0]
+    secret = normalized(secret)
     stated = {**texts_of("history", config.history), **texts_of("durable", config.durable)}
     # An older release does not state the following, and has the same configuration as long as they are not set.
     if _stated_streams(config) != APART:
@@ -92,7 +92,7 @@ def _budget_of(config: Config) -> int:
 def _app_text(app: AppSection, secret: bytes) -> str:
     """Like `_user_text`, for an app."""
     secrets = hmac.digest(secret, "\n".join(app.app().stated_secrets).encode(), "sha256")[:4].hex()
-    # 0.8 states client_events only if it is off, and equal settings must compare as equal during an upgrade.
+    # 0.9 states client_events only if it is off, and equal settings must compare as equal during an upgrade.
     stated = app.model_dump(mode="json", exclude={"id", "secret", "old_secret"}, exclude_defaults=True)
     if not stated.pop("client_events", False):
         stated["client_events"] = False

@@ -1,4 +1,4 @@
-"""Checks passwords, by their SHA-256 digest or by scrypt, and knows the forms of a cluster's secret.
+"""Checks passwords, by their SHA-256 digest or by scrypt, and normalizes a cluster's secret.
 
 A long random password is safe as a SHA-256 digest. A password that a person made up needs scrypt, which is slow on
 purpose: a check takes about 50 ms and 16 MiB. It runs in a thread, and at most PASSWORD_CHECKS_MAX checks may wait.
@@ -19,7 +19,6 @@ from base64 import b64decode, b64encode
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from functools import lru_cache
 from itertools import product
 from typing import NamedTuple
 
@@ -37,7 +36,6 @@ _OTHER_HASH = re.compile(
     r"\s*[\w+/=$.,:-]{22,}",
     re.IGNORECASE,
 )
-_ENCODINGS = ("utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be")
 
 
 class Slow(NamedTuple):
@@ -171,16 +169,11 @@ class Passwords:
             self._thread.shutdown(wait=False, cancel_futures=True)
 
 
-@lru_cache(maxsize=1)
-def forms_of(secret: bytes) -> tuple[bytes, ...]:
-    """Returns the bytes with which a peer may prove this secret. A binary secret has only one form.
+def normalized(secret: bytes) -> bytes:
+    """Returns a text secret with LF and without a byte order mark, so that editors cannot change it.
 
-    The first form is UTF-8 with LF and no byte order mark. This node proves itself with that form, which 0.8 accepts
-    too. The other forms exist only for nodes of 0.8, which use the bytes of their own file, in any Unicode encoding.
+    Every byte of a binary secret counts.
     """
     text = secret.decode("utf-8-sig", "ignore").replace("\r\n", "\n")
-    forms = dict.fromkeys(
-        (mark + text + end).replace("\n", newline).encode(encoding).strip()
-        for encoding, mark, end, newline in product(_ENCODINGS, ("", "\ufeff"), ("", "\n"), ("\n", "\r\n"))
-    )
-    return tuple(forms) if text.strip() and secret in forms else (secret,)
+    saved = [(mark + text).replace("\n", end).encode().strip() for mark, end in product(("", "\ufeff"), ("\n", "\r\n"))]
+    return saved[0] if text.strip() and secret in saved else secret

@@ -23,7 +23,7 @@ from typing import NamedTuple
 
 from riverbus.core.model.levels import OURS, RELEASES, too_old
 from riverbus.core.model.membership import Member, Membership, name_of, uninvited
-from riverbus.runtime.config.passwords import forms_of
+from riverbus.runtime.config.passwords import normalized
 from riverbus.runtime.disk.identity import Identity
 from riverbus.wire.peers.frame_types import Accepted, Frame, Hello, OtherVersion, Proof, Refusal, Refused, Role
 from riverbus.wire.peers.frames import PROTOCOL_VERSION, FrameError, encode
@@ -84,7 +84,7 @@ class Handshake:
         self.theirs: Hello | None = None
         self.verdict: Verdict | None = None
         self.state = State.HELLO
-        self._secrets = forms_of(secret)
+        self._secret = normalized(secret)
         self.dials = dials
         self._judge = judge
 
@@ -146,7 +146,7 @@ class Handshake:
 
     def _on_proof(self, digest: bytes) -> list[Frame]:
         assert self.theirs is not None
-        if (form := self._transcript().proven_secret(_SIDES[not self.dials], digest, self._secrets)) is None:
+        if self._transcript().proven_secret(_SIDES[not self.dials], digest, [self._secret]) is None:
             return self._refuse(
                 Refused(Refusal.SECRET, "the peer has a different cluster secret: all nodes must use the same secret")
             )
@@ -154,7 +154,7 @@ class Handshake:
         if self.dials:
             return []
         refused = self._judge(self.theirs)
-        proof = self._proof(by_dialer=False, form=form)
+        proof = self._proof(by_dialer=False)
         return [proof, Accepted()] if refused is None else [proof, *self._refuse(refused)]
 
     def _on_accepted(self) -> list[Frame]:
@@ -175,8 +175,8 @@ class Handshake:
         self.state = State.REFUSED
         return [refused] if by_us else []
 
-    def _proof(self, by_dialer: bool, form: bytes = b"") -> Proof:
-        return Proof(self._transcript().proof(_SIDES[by_dialer], form or self._secrets[0]))
+    def _proof(self, by_dialer: bool) -> Proof:
+        return Proof(self._transcript().proof(_SIDES[by_dialer], self._secret))
 
     def _transcript(self) -> Transcript:
         assert self.theirs is not None

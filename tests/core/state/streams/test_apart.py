@@ -7,12 +7,10 @@ import redis.asyncio as redis
 
 import riverbus
 from riverbus.commands import FlushAll, RuleSet
-from riverbus.core.model.levels import APART_BY_DEFAULT
 from riverbus.core.model.rules import SHARED, ChannelRule, Rules
 from riverbus.core.state.channels.store import MIGRATE_STEPS
 from riverbus.core.state.restore import fed_with
 from riverbus.core.state.streams.append import append
-from riverbus.core.state.streams.stream import MIXED
 from riverbus.messages import ID_MAX, ID_MIN, PUBLISH
 from tests.core.fakes import FakeNode, ask
 from tests.core.state.shard import Shard
@@ -71,7 +69,6 @@ def test_a_rule_without_the_field_keeps_a_notice_out_of_the_stream(source):
     run(client, "XGROUP CREATE k g 0 MKSTREAM", "PUBLISH k x", "XADD k MAXLEN 1 * f a", "PUBLISH k y")
     [[_, [[_, job]]]] = run(client, "XREADGROUP GROUP g c STREAMS k >")
     assert (job, logs(client)) == ([b"f", b"a"], ("a", "wxy"))
-    assert MIXED not in client.node.warnings()
 
 
 def test_a_change_of_the_rule_keeps_what_is_stored():
@@ -108,25 +105,6 @@ def test_a_publisher_needs_no_right_to_the_key():
     client = FakeNode(SHARING).connect()
     run(client, "XADD k * f a", ON, "ACL SETUSER u on nopass &* +publish", "AUTH u any")
     assert [ask(client, "PUBLISH k x") for _ in range(2)] == [0, 0]
-
-
-@pytest.mark.parametrize("order", [1, -1])
-@pytest.mark.parametrize("cure", [ON, "BUS.RULE SET k STREAMS shared"])
-def test_a_node_names_the_rule_until_one_is_chosen(order, cure):
-    client = FakeNode(level=APART_BY_DEFAULT - 1).connect()
-    run(client, "XGROUP CREATE jobs g 0 MKSTREAM", "PUBLISH jobs x", "XADD stream * f a")
-    assert MIXED not in client.node.warnings()
-    run(client, *["XADD k * f a", "PUBLISH k x"][::order])
-    assert 'streams = "apart"' in client.node.warnings()[MIXED]
-    run(client, cure)
-    assert MIXED not in client.node.warnings()
-
-
-def test_both_commands_on_one_name_raise_no_alert():
-    client = FakeNode(level=APART_BY_DEFAULT - 1).connect()
-    run(client, "XADD k * f a", "PUBLISH k x")
-    status = client.node.status()
-    assert (list(status.warnings_by_subject), status.warning_count) == ([MIXED], 0)
 
 
 async def test_the_python_client_reads_the_channel():

@@ -2,7 +2,7 @@
 
 import pytest
 
-from riverbus.core.model.levels import STREAMS_OF_8_8
+from riverbus.core.model.levels import LEVEL, STREAMS_OF_8_8
 from riverbus.wire.redis.table import command_of
 from tests.core.fakes import FakeNode, error_text, words_of
 
@@ -54,7 +54,7 @@ def test_an_approximate_trim_that_asks_groups_needs_no_whole_node(references, re
 
 
 def test_maxlen_with_acked_passes_over_pending_entries():
-    client = reader()
+    client = reader(LEVEL)
     ask(client, "XACK s g 1-0 4-0 5-0 6-0")
     assert ask(client, "XTRIM s MAXLEN 97 ACKED") == 3
     assert [id_ for id_, _ in ask(client, "XRANGE s - 6")] == [b"2-0", b"3-0", b"6-0"]

@@ -68,7 +68,6 @@ class BaseStore(ChannelStore, ABC):
         self.disk_refusals = 0  # appends refused at `stored_max`; not replicated
         self.shared_index = 0  # of the last entry that gave the messages of a channel a key; not replicated
         self.searched = OrderedDict[tuple[bytes, int], tuple[int, MessageId]]()  # see keys/mixed_logs.py
-        self.mixed: tuple[bytes, int] | None = None  # a log that got both XADD and PUBLISH, and when; not replicated
 
     def on_level(self) -> None:
         """Lets a store with rules update what depends on the format version."""

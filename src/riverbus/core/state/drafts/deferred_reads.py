@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from riverbus.commands import LoggedRead, PartialAnswers
 from riverbus.core.state.entries import Batch
 from riverbus.core.state.execute import query
-from riverbus.core.state.failed_operations import NOT_BUGS, fail_read
+from riverbus.core.state.failed_operations import NOT_BUGS
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.messages import ErrorReply, Reply, unreadable
 
@@ -37,4 +37,4 @@ def run_read(space: Keyspace, read: LoggedRead) -> Reply:
     except NOT_BUGS:
         raise
     except Exception as error:  # noqa: BLE001 - the read has changed nothing
-        return fail_read(space.entry, read.command, error)
+        return space.entry.fail_read(read.command, error)

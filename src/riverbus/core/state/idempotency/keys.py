@@ -186,8 +186,6 @@ class PublishKeys:
     def __init__(self) -> None:
         self.buckets = [Bucket(0, {}) for _ in range(BUCKETS)]
         self.count = 0
-        self.pushed_out = 0  # keys that were forgotten within the window; this and the next are not replicated
-        self.reach_ms = 0  # the age of the last of them
 
     @property
     def memory(self) -> int:
@@ -217,10 +215,7 @@ class PublishKeys:
         used.pop(digest, None)
         used[digest] = Used(time_ms, *id_)
         while (count := len(used)) > BUCKET_KEYS_MAX or used[next(iter(used))].time_ms <= cut_ms:
-            oldest = used.pop(next(iter(used)))
-            if oldest.time_ms > cut_ms:
-                self.pushed_out += 1
-                self.reach_ms = time_ms - oldest.time_ms
+            del used[next(iter(used))]
         self.count += count - before
         return PUBLISH_KEY_COST * (count - before)
 

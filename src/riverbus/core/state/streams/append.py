@@ -21,7 +21,7 @@ from riverbus.core.state.channels.history import Id
 from riverbus.core.state.keys import stream_generations
 from riverbus.core.state.keys.base import BaseKeyspace
 from riverbus.core.state.keys.key import NO_EXPIRY, StreamKey
-from riverbus.core.state.streams.stream import COST_MAX, create, is_of_xadd, lack_of_room, note_mixed, renew, separate
+from riverbus.core.state.streams.stream import COST_MAX, create, is_of_xadd, lack_of_room, renew, separate
 from riverbus.core.state.streams.trimming import trim
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, XADD, ErrorReply, MessageId, Reply
 
@@ -114,9 +114,6 @@ def _open_stream(
     key.version = space.entry.index
     if http is not None and http.ttl_s is not None:
         renew(space, key, http.ttl_s)
-    mixes_xadd_and_publish = key.is_channel is (kind == XADD)
-    if mixes_xadd_and_publish:
-        note_mixed(space, key)
     if space.entry.wants_events and kind == XADD:
         for _ in range(count):
             space.event("t", "xadd", key.name)

@@ -12,12 +12,11 @@ name can therefore have two logs, of which at most one belongs to a key.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import NamedTuple
 
 from riverbus._native import CHANNEL_COST, CHUNK_COST, CHUNK_FRAMING_BYTES, Channel
-from riverbus.commands import APART_PREFIX, OTHERS, XCfgSet, XSetId
-from riverbus.core.model.levels import APART_BY_DEFAULT, STREAM_ORIGINS, STREAMS_OF_8_8
+from riverbus.commands import APART_PREFIX, XCfgSet, XSetId
+from riverbus.core.model.levels import STREAM_ORIGINS, STREAMS_OF_8_8
 from riverbus.core.state import replies
 from riverbus.core.state.channels.history import pieces_from, read_range
 from riverbus.core.state.keys import mixed_logs, stream_generations
@@ -26,13 +25,9 @@ from riverbus.core.state.keys.key import KEY_COST, STREAM_COST, StreamKey
 from riverbus.core.state.keys.lifetime import empty_like, make_explicit, make_implicit, move
 from riverbus.limits import RELOADED_BYTES_MAX
 from riverbus.messages import ID_MIN, OK, XADD, ErrorReply, Reply
-from riverbus.quoting import redis_word
 
 # Memory that a run may take beyond its own bytes:
 COST_MAX = CHANNEL_COST + CHUNK_COST + CHUNK_FRAMING_BYTES + KEY_COST + STREAM_COST
-MIXED = "stream and channel"  # the subject of the warning
-MIXED_WARNING_MS = 3_600_000  # it lasts so long after the last such write
-_NAME_SHOWN_BYTES = 200
 
 
 class Found(NamedTuple):
@@ -88,8 +83,6 @@ def create(space: BaseKeyspace, name: bytes, is_for_group: bool = False, is_shar
         store.shared_index = space.entry.index
     if channel.length and store.level >= STREAM_ORIGINS:
         key.is_channel = is_for_group
-        if not is_for_group:
-            note_mixed(space, key)
     return Found(key, channel)
 
 
@@ -217,37 +210,3 @@ def _separate_on_disk(space: BaseKeyspace, key: StreamKey, channel: Channel, log
     store.open(channel.name, space.entry.time_ms)
     store.copy_newest(log, channel, channel.rule.count, min(channel.rule.bytes, RELOADED_BYTES_MAX))
     store.requeue(channel)
-
-
-def note_mixed(space: BaseKeyspace, key: StreamKey) -> None:
-    """Notes for a warning that the stream's log has got both XADD and PUBLISH.
-
-    There is no warning unless the name is shared only because an upgrade has not been finalized.
-    """
-    store = space.store
-    if store.mixed == (key.name, space.entry.time_ms):
-        return
-    if key.log_name == key.name and not key.name.startswith(OTHERS) and _is_shared_by_default(space, key.name):
-        store.mixed = key.name, space.entry.time_ms
-
-
-def _is_shared_by_default(space: BaseKeyspace, name: bytes) -> bool:
-    return space.level < APART_BY_DEFAULT and not space.store.window_for(name).rule.streams
-
-
-def mixed_warnings(spaces: Iterable[tuple[BaseKeyspace, int]]) -> dict[str, str]:
-    """Returns a warning, by subject, if XADD and PUBLISH have recently written to one log.
-
-    Each keyspace comes with its present time.
-    """
-    for space, now_ms in spaces:
-        if space.store.mixed is None:
-            continue
-        name, at_ms = space.store.mixed
-        if now_ms - at_ms < MIXED_WARNING_MS and _is_shared_by_default(space, name):
-            return {
-                MIXED: f"XADD and PUBLISH write to one log, {redis_word(name[:_NAME_SHOWN_BYTES])}: to separate them "
-                'as in Redis, finalize the upgrade or set streams = "apart" under [history]; if it is intended, add '
-                'streams = "shared" to the channel\'s rule before you finalize'
-            }
-    return {}
