@@ -1,4 +1,4 @@
-"""Handles CLIENT LIST, CLIENT KILL and CLIENT UNBLOCK across all nodes, workers and edges.
+"""Handles CLIENT LIST, KILL and UNBLOCK across all nodes, workers and edges, and CLIENT PAUSE across gateways.
 
 The target client may be connected to any process, so each command runs as a cluster-wide job
 (core/sessions/broadcast.py) in three layers. The handler asks every node, each node asks its gateways (its workers and
@@ -23,11 +23,11 @@ import msgspec
 from msgspec.structs import replace
 
 from riverbus import limits
-from riverbus.commands import ClientKill, ClientList, ClientUnblock
+from riverbus.commands import ClientKill, ClientList, ClientPause, ClientUnblock, ClientUnpause
 from riverbus.core.access.rules import bytes_of, one_line, text_of
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.delivery.awaiting import awaiting
-from riverbus.core.delivery.reports import Given, as_given, ask_gateways, from_given
+from riverbus.core.delivery.reports import Given, as_given, ask_gateways, from_given, with_unheard
 from riverbus.core.handlers.reads import by_inquiring
 from riverbus.core.loop.steps import Steps, Task
 from riverbus.core.model.counters import CLIENT_KILLED
@@ -39,12 +39,16 @@ from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session, client_line
 from riverbus.messages import NULL_ARRAY, OK, ErrorReply, Reply, Verbatim
 
-_LIST, _KILL, _UNBLOCK = "client list", "client kill", "client unblock"  # a home asks its gateways
+_LIST, _KILL, _UNBLOCK, _PAUSE = "client list", "client kill", "client unblock", "client pause"  # asked of gateways
 _NODE_LIST, _NODE_KILL, _NODE_UNBLOCK = "node client list", "node client kill", "node client unblock"
 _PAGE_BYTES = limits.MIB  # of the lines in one answer
 _ADDRESS_BYTES = 1024  # no client has a longer address, so such a filter need not burden the links
 _NODE_ITSELF = 0  # in place of a gateway's origin
 _CLIENT_US = 20
+_PAUSE_IN_CLUSTER = ErrorReply(
+    "ERR CLIENT PAUSE is not supported in a cluster of several nodes: stop the writers, or revoke their permission to "
+    "write with ACL SETUSER"
+)
 
 
 class _Listing(msgspec.Struct):
@@ -84,11 +88,16 @@ class _Unblocking(msgspec.Struct):
     command: ClientUnblock
 
 
+class _Pausing(msgspec.Struct):
+    command: ClientPause
+
+
 def add_reports(registry: Registry) -> None:
-    """Lets a gateway answer its home's questions for CLIENT LIST, KILL and UNBLOCK."""
+    """Lets a gateway answer its home's questions for CLIENT LIST, KILL, UNBLOCK and PAUSE."""
     registry.reports.add(_LIST, partial(_report_lines, registry))
     registry.reports.add(_KILL, partial(_report_killed, registry))
     registry.reports.add(_UNBLOCK, lambda given: _unblock(registry, from_given(given, _Unblocking).command))
+    registry.reports.add(_PAUSE, lambda given: _pause(registry, from_given(given, _Pausing).command))
 
 
 def add_jobs(registry: Registry) -> None:
@@ -432,3 +441,36 @@ def _unblock(registry: Registry, command: ClientUnblock) -> int:
         return 0
     blocked.blocked_read.unblock(UNBLOCKED if command.with_error else NULL_ARRAY)
     return 1
+
+
+# --- CLIENT PAUSE -----------------------------------------------------------------------------------------------------
+
+
+def client_pause(session: Session, command: ClientPause) -> Reply:
+    """Pauses a single node, and answers once its gateways have paused too. Later gateways learn it from their feed.
+
+    A pause promises that the data stays unchanged. A cluster refuses the command, because a node that is unreachable or
+    restarts would break that promise.
+    """
+    registry = session.registry
+    if not registry.is_only_node():
+        return _PAUSE_IN_CLUSTER
+    _pause(registry, command)
+
+    def steps() -> Steps:
+        asking = ask_gateways(_PAUSE, as_given(_Pausing(command)), object, wait_s=GATEWAY_WAIT_S)
+        _, unheard = yield from with_unheard(asking)
+        node = name_of(registry.backend.topology().node)
+        unreached = {f"{node}/{gateway}": why for gateway, why in unheard.items()}
+        return _incomplete("paused this node", unreached) if unreached else OK
+
+    return by_inquiring(session, steps()) if registry.gateways.linked else OK
+
+
+def client_unpause(session: Session, _: ClientUnpause) -> Reply:
+    session.registry.pause.end()
+    return OK
+
+
+def _pause(registry: Registry, command: ClientPause) -> None:
+    registry.pause.begin(command.ms / 1000, command.writes_only)

@@ -1,4 +1,4 @@
-"""Handles commands about the node as a whole: CONFIG, MONITOR, WAIT, CLIENT PAUSE and CLIENT UNPAUSE.
+"""Handles commands about the node as a whole: CONFIG, MONITOR and WAIT.
 
 WAIT records how far this node's replicas have applied their logs when the command arrives. That position includes every
 write that has been acknowledged to the connection. WAIT then asks the other nodes whether they have applied their logs
@@ -132,19 +132,6 @@ def histogram(session: Session, command: commands.LatencyHistogram) -> Reply:
 
 def memory_stats(session: Session, _: commands.MemoryStats) -> Reply:
     return introspection.memory_stats(session.registry)
-
-
-# --- CLIENT -----------------------------------------------------------------------------------------------------------
-
-
-def client_pause(session: Session, command: commands.ClientPause) -> Reply:
-    session.registry.pause.begin(command.ms / 1000, command.writes_only)
-    return OK
-
-
-def client_unpause(session: Session, _: commands.ClientUnpause) -> Reply:
-    session.registry.pause.end()
-    return OK
 
 
 # --- WAIT -------------------------------------------------------------------------------------------------------------

@@ -218,7 +218,7 @@ CONNECTION: list[CommandRow] = [
                     "Accepted; nothing is evicted by connection.", "(ON|OFF)"),
         _connection(Arguments(commands.ClientNoTouch, _on_or_off), ANY_TIME, "7.2.0", "O(1)",
                     "This connection's reads don't count as uses of keys.", "(ON|OFF)"),
-        _connection(parse_client_pause, ADMIN, "3.0.0", "O(1)", "Let this node's clients wait for a while.",
+        _connection(parse_client_pause, ADMIN, "3.0.0", "O(1)", "Pause a single node. A cluster refuses it.",
                     "<timeout> [WRITE|ALL]"),
         _connection(Arguments(commands.ClientReply, one_of("on", "off", "skip")), ANY_TIME, "3.2.0", "O(1)",
                     "Answer this connection's commands, or don't.", "(ON|OFF|SKIP)"),
