@@ -82,6 +82,7 @@ class GatewayDriver(Process):
             compresses=config.http.compression,
             has_balancers=bool(config.http.proxy_protocol),
         )
+        self.pusher.http.drop_abandoned(self.clients.abandoned)
         self.gateway.on_apps = self.pusher.configure
 
     # --- start and end ------------------------------------------------------------------------------------------------

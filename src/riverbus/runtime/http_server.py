@@ -11,12 +11,14 @@ import sys
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from http import HTTPStatus
 from typing import NamedTuple, Self, cast
 
 from riverbus import limits
 from riverbus._native import HttpConnection, HttpService, Intake, Request, SharedOutput, Socket
 from riverbus.core.access.logins import host_of
+from riverbus.runtime.clients.abandoned import AbandonedInput
 from riverbus.runtime.clients.balancers import Balancers
 from riverbus.runtime.clients.passive_checks import PortSwitch
 from riverbus.runtime.clients.ports import Port
@@ -58,7 +60,9 @@ class HttpServer:
         `answers_plain_checks`, it also receives requests for /ready that reach an HTTPS port without TLS.
         """
         self._loop = asyncio.get_running_loop()
-        self.service = HttpService(self._loop, serve, settings, PHRASES)
+        self._serve_all = serve
+        self._abandoned: AbandonedInput | None = None
+        self.service = HttpService(self._loop, partial(self._serve, None), settings, PHRASES)
         self.settings = settings
         self.connections_max = connections_max
         self.on_evicted = on_evicted
@@ -66,12 +70,22 @@ class HttpServer:
         self.evictable: Newcomers[Connection] = Newcomers()
         self.unread = Unread()
         self.tasks: set[asyncio.Task[None]] = set()  # of requests in flight
-        self.intake = Intake(lambda _connections, requests, _size: serve(requests), sys.maxsize)
+        self.intake = Intake(self._serve, sys.maxsize)
         self.switches: list[PortSwitch] = []  # of the listening sockets
         self._answers_plain_checks = answers_plain_checks
         self._recent_hosts: OrderedDict[str, None] = OrderedDict()  # their connections ended without an open request
         self._ports: list[Port] = []
         self._is_closing_idle = False
+
+    def drop_abandoned(self, abandoned: AbandonedInput) -> None:
+        """Discards the requests of clients that give up while the process is frozen. Call it before adding a port."""
+        self._abandoned = abandoned
+        abandoned.connections.append(self.connections)
+
+    def _serve(self, _connections: object, requests: Sequence[Request], _size: int = 0) -> None:
+        if self._abandoned is not None and self._abandoned.has_just_thawed():  # it may have aborted some since the read
+            requests = [it for it in requests if it.fault is not None or not connection_of(it).transport.is_closing()]
+        self._serve_all(requests)
 
     async def start(
         self,
@@ -98,6 +112,7 @@ class HttpServer:
             lambda: Connection(self),
             certificates,
             balancers=balancers,
+            abandoned=self._abandoned,
             is_backend=self._is_backend,
             answers_plain_checks=self._answers_plain_checks,
         )
@@ -197,6 +212,17 @@ class Connection(HttpConnection):
         if isinstance(socket := transport.get_extra_info("socket"), Socket):
             socket.set_reader(self, self, server.intake)
             socket.share_output(server.unread.shared)
+
+    @property
+    def socket(self) -> Socket | None:
+        return self.transport if isinstance(self.transport, Socket) else None
+
+    @property
+    def has_unanswered(self) -> bool:
+        return self.request is not None and not self.request.is_responding
+
+    def abort(self) -> None:
+        self.transport.abort()
 
     def watch(self, on_gone: Callable[[], None] | None) -> None:
         """Sets or clears the function that is called if the client stops. The connection can still be evicted."""

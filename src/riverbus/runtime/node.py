@@ -207,7 +207,9 @@ class Node(AdminNode):
             keeps_s = limits.FEED_KEEP_S if takes_edges else 0
             engine.feeds.start(parse_forwarded, (Resp2Encoder(), Resp3Encoder()), cluster_id, keeps_s)
         if self._worker_count:
-            self.workers = Workers(self, engine, self.config, self._worker_count, self._give_up)
+            assert self.clients is not None
+            abandoned = self.clients.abandoned
+            self.workers = Workers(self, engine, self.config, self._worker_count, abandoned, self._give_up)
             self._opened.push_async_callback(self.workers.close)
             self.workers.start()
 
@@ -245,6 +247,8 @@ class Node(AdminNode):
             compresses=http.compression,
             has_balancers=bool(http.proxy_protocol),
         )
+        assert self.clients is not None
+        self.pusher.http.drop_abandoned(self.clients.abandoned)
         self._opened.push_async_callback(self.pusher.close)
         self.pusher.configure(config.apps)
 

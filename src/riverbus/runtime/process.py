@@ -87,9 +87,9 @@ class TurnDriver(ABC):
             now, wall_us = self.loop.time(), time.time_ns() // 1000
             core.begin_turn(max(now, self._woken_at), wall_us // 1000, wall_us % 1000)
             frozen_s, self._turn_at = now - self._turn_at, now
-            # Without other nodes, no client can have resent its commands elsewhere.
-            is_replaceable = frozen_s >= limits.FROZEN_S and core.registry.cluster_broadcast.peer_nodes()
-            if is_replaceable and (count := clients.abort_abandoned()):
+            # The clients of a single node cannot have resent their commands elsewhere. Those of a gateway can.
+            is_replaceable = frozen_s >= limits.FROZEN_S and not core.registry.is_only_node()
+            if is_replaceable and (count := clients.abandoned.on_thaw(frozen_s)):
                 log.warning("dropped the input of clients that left during a pause", clients=count)
 
     def _end_turn(self) -> None:

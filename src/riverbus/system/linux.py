@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import math
 import os
 import signal
 import socket
+import struct
 import sys
 import tempfile
 import time
@@ -17,6 +19,7 @@ from riverbus.system import cgroups
 assert sys.platform == "linux"
 
 _PR_SET_PDEATHSIG = 1
+_TCP_INFO = struct.Struct("=52xI96xI")  # tcpi_last_data_recv and tcpi_data_segs_in
 _M_MXFAST, _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = 1, -1, -3
 
 # --- files ------------------------------------------------------------------------------------------------------------
@@ -66,6 +69,18 @@ def socket_address(name: str) -> str:
 def bind_private(unix_socket: socket.socket, path: str) -> None:
     os.fchmod(unix_socket.fileno(), 0o600)
     unix_socket.bind(path)
+
+
+def input_age_s(descriptor: int) -> float:
+    tcp = socket.socket(fileno=descriptor)
+    try:
+        info = tcp.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+    except OSError:  # a Unix socket
+        return math.inf
+    finally:
+        tcp.detach()
+    age_ms, segments = _TCP_INFO.unpack(info.ljust(_TCP_INFO.size, b"\xff"))  # an old kernel counts no segments
+    return age_ms / 1000 if segments else math.inf
 
 
 def cork(tcp: socket.socket) -> None:

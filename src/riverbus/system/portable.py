@@ -19,6 +19,7 @@ if sys.platform != "win32":  # the client imports this module, too
     import resource
 
 _SOCKET_PATH_BYTES_MAX = 103
+_INPUT_AGE_GUESS_S = 0.1
 
 # --- files ------------------------------------------------------------------------------------------------------------
 
@@ -117,6 +118,14 @@ def has_hung_up(descriptor: int) -> bool:
     poll = select.poll()
     poll.register(descriptor, getattr(select, "POLLRDHUP", select.POLLHUP))
     return bool(poll.poll(0))
+
+
+def input_age_s(descriptor: int) -> float:
+    """Returns how long ago the last data arrived on this TCP connection, read or not, or infinity if none has.
+
+    Only Linux records that. Elsewhere the result is a guess that suits a connection which was just accepted.
+    """
+    return _INPUT_AGE_GUESS_S
 
 
 def cork(tcp: socket.socket) -> None:

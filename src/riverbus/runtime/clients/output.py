@@ -52,11 +52,6 @@ class ClientSocket(SocketOutput, asyncio.Protocol):
     def abort(self) -> None:
         self.transport.abort()
 
-    @property
-    def has_hung_up(self) -> bool:
-        descriptor = -1 if self.socket is None else self.socket.fileno()
-        return descriptor >= 0 and system.has_hung_up(descriptor)
-
     def unsent_bytes(self) -> int:
         return self.transport.get_write_buffer_size()
 

@@ -5,7 +5,8 @@ event loop. A new connection passes through up to three stages:
 
 1. A connection from a load balancer waits for its PROXY protocol header (balancers.py).
 2. With TLS, the connection completes its handshake (handshakes.py).
-3. The protocol object, such as `ClientConnection` in server.py, receives the connection.
+3. The protocol object, such as `ClientConnection` in server.py, receives the connection, unless its client
+   gave up while the process was frozen (abandoned.py).
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from weakref import WeakValueDictionary
 
 from riverbus import limits
 from riverbus._native import Socket, Sockets
+from riverbus.runtime.clients.abandoned import AbandonedInput
 from riverbus.runtime.clients.balancers import Balancers, HeaderGate
 from riverbus.runtime.clients.handshakes import Continuation, Handshakes
 from riverbus.runtime.security.tls import Certificates
@@ -46,15 +48,17 @@ class Port:
         on_tls_failure: Callable[[], None] = lambda: None,
         balancers: Balancers | None = None,
         *,
+        abandoned: AbandonedInput | None = None,
         is_backend: Callable[[str], bool] = lambda _: False,
         answers_plain_checks: bool = False,
     ) -> None:
         """Creates a port that does not listen yet.
 
         `connect` creates the protocol object for a connection. Passing `certificates` enables TLS. Failed handshakes
-        are logged. The keyword arguments decide who need not wait behind a crowd's handshakes (handshakes.py).
+        are logged. The last two arguments decide who need not wait behind a crowd's handshakes (handshakes.py).
         """
         self._connect = connect
+        self._abandoned = abandoned
         self._sockets = sockets_of(asyncio.get_running_loop())
         self._listeners: list[int] = []
         self._handshakes: Handshakes | None = None
@@ -105,6 +109,10 @@ class Port:
             self._handshakes.begin(client, then or self._hand_over, is_check)
 
     def _hand_over(self, client: Socket) -> None:
+        if self._abandoned is not None and self._abandoned.should_drop(client.fileno()):
+            client.set_protocol(asyncio.Protocol())  # the earlier stage must not report a failure
+            client.abort()
+            return
         protocol = self._connect()
         client.set_protocol(protocol)
         protocol.connection_made(cast(asyncio.Transport, client))

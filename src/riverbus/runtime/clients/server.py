@@ -36,6 +36,7 @@ from riverbus.core.ports.interfaces import ReplyEncoder
 from riverbus.core.pusher.shared_limits import CLIENTS, HOST_CLIENTS, Tally
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
+from riverbus.runtime.clients.abandoned import AbandonedInput
 from riverbus.runtime.clients.balancers import Balancers
 from riverbus.runtime.clients.lingering import Lingering
 from riverbus.runtime.clients.output import ClientSocket
@@ -223,6 +224,10 @@ class ClientConnection(ClientSocket):
     def has_more(self) -> bool:
         """True if some of the client's input has been postponed to a later turn."""
         return self._protocol.has_more or (self._ahead is not None and self._ahead.size > 0)
+
+    @property
+    def has_unanswered(self) -> bool:
+        return self.has_more or (self.session is not None and self.session.has_unanswered)
 
     @property
     def has_turn(self) -> bool:
@@ -495,6 +500,8 @@ class ClientServer:
         self._ports: list[Port] = []
         self.switches: list[PortSwitch] = []  # of the listening sockets that are behind a balancer
         self.connections: dict[ClientConnection, None] = {}
+        self.abandoned = AbandonedInput(turn, registry.counters)
+        self.abandoned.connections.append(self.connections)
         # An ordered set of the connections whose reading is paused.
         self._read_paused: dict[ClientConnection, None] = {}
         self.strangers: Newcomers[ClientConnection] = Newcomers()  # connections that have not authenticated
@@ -533,7 +540,8 @@ class ClientServer:
 
     def port(self, certificates: Certificates | None, balancers: Balancers | None = None) -> Port:
         """Adds a port for Redis clients, without listening on it yet. Passing `certificates` enables TLS."""
-        self._ports.append(Port(self.new_connection, certificates, partial(self.drop, TLS_FAILED), balancers))
+        on_tls_failure = partial(self.drop, TLS_FAILED)
+        self._ports.append(Port(self.new_connection, certificates, on_tls_failure, balancers, abandoned=self.abandoned))
         return self._ports[-1]
 
     async def listen(
@@ -589,17 +597,6 @@ class ClientServer:
         self.lingering.abort()
         for connection in list(self.connections):
             connection.abort()
-
-    def abort_abandoned(self) -> int:
-        """Drops the connections that their clients have closed, without executing their input. Returns their number.
-
-        Call it after the process was frozen. A client that gave up has resent its commands to another node, and may
-        have written newer values since.
-        """
-        abandoned = [each for each in self.connections if each.has_hung_up]
-        for connection in abandoned:
-            connection.abort()
-        return len(abandoned)
 
     def refuse_all(self) -> None:
         """Stops accepting connections. Idempotent."""

@@ -17,6 +17,7 @@ from contextlib import ExitStack
 
 from riverbus import limits
 from riverbus.core.pusher.shared_limits import Pool
+from riverbus.runtime.clients.abandoned import AbandonedInput
 from riverbus.runtime.clients.passive_checks import PortSwitch
 from riverbus.runtime.workers.control import Control, Deal, Message, News, Report
 
@@ -145,11 +146,19 @@ class Dealer:
     live view of the workers.
     """
 
-    def __init__(self, listening: socket.socket, backlog: int, is_http: bool, children: Collection[Child]) -> None:
+    def __init__(
+        self,
+        listening: socket.socket,
+        backlog: int,
+        is_http: bool,
+        children: Collection[Child],
+        abandoned: AbandonedInput,
+    ) -> None:
         self.is_http = is_http
         self.switch = PortSwitch(listening, backlog)
         self._listening = listening
         self._children = children
+        self._abandoned = abandoned
         self._loop = asyncio.get_running_loop()
         self._accepted: deque[socket.socket] = deque()  # no worker has taken them yet
         self._is_paused = True
@@ -182,7 +191,8 @@ class Dealer:
             is_short = True
         for child in self._children:
             child.control.read()  # it has reported these clients' earlier connections by now
-        while accepted and self._deal(accepted[0]):
+        # The workers may have kept running while the node was frozen, so they cannot recognize an abandoned connection.
+        while accepted and (self._abandoned.should_drop(accepted[0].fileno()) or self._deal(accepted[0])):
             accepted.popleft().close()
         if accepted or is_short:
             self._pause()

@@ -18,6 +18,7 @@ import riverbus
 from riverbus import limits
 from riverbus.core.engine import Engine
 from riverbus.core.pusher.shared_limits import Pool, Tally
+from riverbus.runtime.clients.abandoned import AbandonedInput
 from riverbus.runtime.clients.drain import NOTICE_S
 from riverbus.runtime.clients.passive_checks import switch_ports
 from riverbus.runtime.clients.server import ACCEPT_BACKLOG
@@ -49,13 +50,20 @@ class Workers:
     """
 
     def __init__(
-        self, node: TurnDriver, engine: Engine, config: Config, count: int, give_up: Callable[[str], None]
+        self,
+        node: TurnDriver,
+        engine: Engine,
+        config: Config,
+        count: int,
+        abandoned: AbandonedInput,
+        give_up: Callable[[str], None],
     ) -> None:
         """Prepares `count` workers, and starts none yet. `give_up` stops the node, and gets the reason."""
         write_whole_lines()
         self.count = count
         self.ready: asyncio.Future[None] = node.loop.create_future()  # all have been ready at once
         self._node = node
+        self._abandoned = abandoned
         self._give_up = give_up
         self._engine = engine
         self._children: dict[int, Child] = {}
@@ -95,12 +103,12 @@ class Workers:
     async def listen(self, address: Address) -> None:
         """Opens the port for Redis clients. Raises OSError."""
         for listening in await listen_at_all(address, ACCEPT_BACKLOG):
-            self._dealers.append(Dealer(listening, ACCEPT_BACKLOG, False, self._children.values()))
+            self._dealers.append(Dealer(listening, ACCEPT_BACKLOG, False, self._children.values(), self._abandoned))
 
     async def listen_for_http(self, address: Address, is_shared: bool) -> None:
         """Opens the port for web clients and backends, whose connections go to the workers. Raises OSError."""
         listening = await listen_at_first(address, is_shared)
-        self._dealers.append(Dealer(listening, limits.HTTP_BACKLOG, True, self._children.values()))
+        self._dealers.append(Dealer(listening, limits.HTTP_BACKLOG, True, self._children.values(), self._abandoned))
 
     def unready(self) -> list[str]:
         return [] if any(child.is_serving for child in self._children.values()) else ["no worker is accepting clients"]
