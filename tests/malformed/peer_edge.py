@@ -23,6 +23,7 @@ from riverbus.messages.peer import (
     Ask,
     AskPromise,
     AskReadIndex,
+    AskWaiters,
     CheckedForward,
     FlushTime,
     Health,
@@ -41,6 +42,7 @@ from riverbus.messages.peer import (
     ReleasePromise,
     SnapshotStatus,
     SubscriberCounts,
+    Waiters,
     WatchCounts,
 )
 from riverbus.runtime.config.units import Address
@@ -276,6 +278,8 @@ MESSAGES: tuple[Frame, ...] = (
     AskPromise(1, 7, 500), Promised(1, 7, 500), ReleasePromise(1, 7, 500),
     ReadRequest(1, 7, bytes(8), False), AskReadIndex(1, bytes(8)), ReadIndexAnswer(1, 7, bytes(8), 90), FlushTime(200),
     KeysRead(b"\x92\x91\xc4\x01a\x91\xc4\x01b"),
+    AskWaiters(),
+    Waiters(True, b"\x91\x93\xc4\x01k\xc3\x91\x93\xc4\x04list\xc3\x92\xcc\xc8\x32"),
     WatchCounts(2), SubscriberCounts(1, 5, 0, b"\x90"),
 )  # fmt: skip
 BULKS: tuple[Frame, ...] = (

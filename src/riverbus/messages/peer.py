@@ -222,6 +222,17 @@ class SubscriberCounts(NamedTuple):
     counts: bytes
 
 
+class AskWaiters(NamedTuple):
+    """Asks for a node's blocked pops and consumers, and for all later changes."""
+
+
+class Waiters(NamedTuple):
+    """How long the sender's clients have waited for some keys. `rows` is msgpack (core/delivery/waiter_reports.py)."""
+
+    is_first: bool  # it answers `AskWaiters`, and replaces all earlier rows
+    rows: bytes
+
+
 PeerMessage: TypeAlias = (
     RaftMessage
     | CheckedForward
@@ -247,6 +258,8 @@ PeerMessage: TypeAlias = (
     | ReadIndexAnswer
     | WatchCounts
     | SubscriberCounts
+    | AskWaiters
+    | Waiters
 )
 
 

@@ -14,6 +14,7 @@ from riverbus.messages.peer import (
     Ask,
     AskPromise,
     AskReadIndex,
+    AskWaiters,
     CheckedForward,
     FlushTime,
     Health,
@@ -33,6 +34,7 @@ from riverbus.messages.peer import (
     Stage,
     StateCopy,
     SubscriberCounts,
+    Waiters,
     WatchCounts,
 )
 from riverbus.wire.peers.frame_types import (
@@ -108,6 +110,8 @@ link_frames = st.one_of(
     st.builds(Recalled, shards, u64, u64),
     st.builds(FlushTime, u64),
     st.builds(KeysRead, st.binary()),
+    st.just(AskWaiters()),
+    st.builds(Waiters, st.booleans(), st.binary()),
     st.builds(AskPromise, shards, u64, u64),
     st.builds(Promised, shards, u64, u64),
     st.builds(ReleasePromise, shards, u64, u64),

@@ -6,18 +6,21 @@ arrival, so that no waiter sees a half-applied transaction.
 Waiters with the same `group` compete for messages, so only as many are woken as there are new messages. For example, if
 ten consumers of one group are blocked and two entries arrive, two consumers are woken. Blocking pops compete for the
 elements of their key in the same way. Other changes, such as deleting the key or destroying the group, wake all
-waiters.
+waiters. The order among the waiters of different nodes is the subject of waiter_order.py.
 """
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Hashable, Iterable, Sequence
+from functools import partial
 from math import inf
-from typing import Protocol
+from typing import Any, Protocol
 
 from riverbus._native import Runs, WaitQueues
 from riverbus.core.delivery.claims import Claims
+from riverbus.core.delivery.waiter_order import WaiterOrder
+from riverbus.core.delivery.waiter_reports import WaiterReports
 from riverbus.core.loop.run_queue import RunQueue
 from riverbus.core.loop.steps import Task
 from riverbus.core.ports.interfaces import Backend, Cancellable
@@ -93,6 +96,9 @@ class BlockedReads:
         self.waiting: WaitQueues[BlockedRead] = WaitQueues()
         self.tracked = 0  # the number of waiters that are cached keys
         self.claims = Claims()
+        self.order = WaiterOrder(backend, queue, partial(self.on_run, count=0))
+        waiters_of: Callable[[bytes], list[Any]] = self.waiting.waiters_of  # those with a group are blocking writes
+        self.reports = WaiterReports(backend, self.order, waiters_of)
         self.is_waking = False  # a task of the run queue takes the marked keys
         self._is_serving = False
         self._timer: Cancellable | None = None
@@ -112,6 +118,12 @@ class BlockedReads:
         read.queue_position = position  # type: ignore[misc]  # a slot of subclasses
         if deadline < self._timer_at:
             self._set_timer(deadline)
+        if self.reports.is_on and read.group is not None:
+            self.reports.on_blocked(read.channels)
+
+    def on_tick(self, peers: Sequence[int]) -> None:
+        if self.reports.on_tick(peers):
+            self.reports.on_blocked(self._keys_of(self.waiting.waiters()))
 
     def _set_timer(self, at: float) -> None:
         if self._timer is not None:
@@ -160,8 +172,11 @@ class BlockedReads:
 
     def wake_all(self) -> None:
         """Wakes all waiters, because they may have missed a change, for example one that came with a snapshot."""
-        for key in self._keys_of(self.waiting.waiters()):
+        keys = self._keys_of(self.waiting.waiters())
+        for key in keys:
             self.on_run(key, _EVERYONE)
+        if self.reports.is_on:
+            self.reports.on_blocked(keys)  # a withheld waiter may be in line again
 
     def _begin_waking(self) -> None:
         self.is_waking = True

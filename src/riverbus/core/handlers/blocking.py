@@ -8,6 +8,9 @@ A client of an edge (a process on another machine that serves clients but stores
 node. The edge may have closed that client's connection without the node's knowledge. To avoid consuming data for a
 client that is gone, the node checks that the edge is alive before each attempt on behalf of the waiting client. If the
 edge is slow to answer, the other waiters may take the data.
+
+A woken blocking write is held while a client of another node has waited longer (core/delivery/waiter_order.py). A held
+write counts as an attempt under way, so that it keeps its element and its timeout waits for the outcome.
 """
 
 from __future__ import annotations
@@ -100,13 +103,15 @@ class BlockingCommand(Batched, BlockedRead):
 class BlockingWrite(BlockingCommand):
     """A blocking command that takes what it waits for, so each attempt is a write.
 
-    It stays first in the wait queue if another node's client was faster.
+    It keeps its position in the wait queue if another node's client takes the data.
 
     An attempt that is under way may have taken something. So a timeout or CLIENT UNBLOCK waits for its result.
     """
 
-    __slots__ = ("_last_reply", "group", "is_asking")
+    __slots__ = ("_has_stepped_aside", "_last_reply", "group", "is_asking")
     order = Order.WRITE
+    group: bytes | str
+    _has_stepped_aside: bool  # its gateway has yet to confirm that the client is connected
     _last_reply: Reply | None  # replaces an empty result, once the command may wait no longer
 
     @classmethod
@@ -131,6 +136,18 @@ class BlockingWrite(BlockingCommand):
     def ask(self) -> None:
         """Tries the blocking command once, through the log. `is_asking` is true until its result is known."""
 
+    @abstractmethod
+    def _available(self) -> tuple[bytes, int] | None:
+        """Returns the key from which an attempt would take, and its number of elements, by the local replica.
+
+        With 0 elements, no attempt is needed. With None, `ask` decides.
+        """
+
+    @property
+    def is_in_line(self) -> bool:
+        """True if the later waiters of other nodes should wait for this one."""
+        return not self._has_stepped_aside and not self.session.is_withheld
+
     def wake(self, shared: object = None) -> None:
         """Tries the blocked command again, unless an attempt is under way or the wait has ended.
 
@@ -139,11 +156,39 @@ class BlockingWrite(BlockingCommand):
         session = self.session
         if session.blocked_read is not self or self.is_asking:  # a retry's timer may outlive the command
             return
+        if session.registry.blocked.order.remote and self._maybe_hold():
+            return
         remote = session.remote
         if remote is not None and remote.is_at_edge and session.active_at < session.backend.time():
             self._check_liveness(remote)
         else:
             self.ask()
+
+    def _maybe_hold(self) -> bool:
+        """Postpones the attempt if a client of another node has waited longer. Returns True if it was postponed."""
+        order = self.session.registry.blocked.order
+        if self._last_reply is not None or order.remote.keys().isdisjoint(self.channels):
+            return False
+        if (available := self._available()) is None:
+            return False
+        key, elements = available
+        if not elements:  # a needless attempt could take the next element before an older waiter is woken for it
+            return True
+        if order.maybe_hold(self, key, self.group, elements):
+            self.is_asking = True
+            self._claim()
+        return self.is_asking
+
+    def resume(self) -> None:
+        """Continues after a hold. A wait that has timed out meanwhile makes its last attempt."""
+        if self._has_left:
+            self._pass_on()
+            return
+        self.is_asking = False
+        if not self.is_withheld and self._last_reply in (None, NULL_ARRAY):
+            self.wake()
+        if not self.is_asking and self._last_reply is not None and self.session.blocked_read is self:
+            self._end(self._last_reply)
 
     def _check_liveness(self, remote: RemoteClient) -> None:
         """Asks the edge whether the client is still there, and keeps later waiters back for a while."""
@@ -162,21 +207,26 @@ class BlockingWrite(BlockingCommand):
         if self._has_left:
             self._step_aside()
             return
-        self._unclaim()
+        self.unclaim()
         self.is_asking = False
+        if self._has_stepped_aside:
+            self._has_stepped_aside = False
+            self.session.registry.blocked.reports.on_blocked(self.channels)
         self.ask()
         if not self.is_asking and self._last_reply is not None:
             self._end(self._last_reply)
 
     def _step_aside(self) -> None:
         """Releases the elements that were kept for this blocked client, and wakes the next waiter of its keys."""
-        self._unclaim()
+        self.unclaim()
+        self._has_stepped_aside = True
+        self.session.registry.blocked.reports.on_left(self.channels)
         self._pass_on()
 
     def _claim(self) -> None:
-        """Keeps later waiters from what this one is about to take, until `_unclaim`."""
+        """Keeps later waiters from what this one is about to take, until `unclaim`."""
 
-    def _unclaim(self) -> None:
+    def unclaim(self) -> None:
         """Lets later waiters take the elements that were kept for this blocked client, if there are any."""
 
     @property
@@ -197,6 +247,9 @@ class BlockingWrite(BlockingCommand):
 
     def give_up(self) -> None:
         super().give_up()
+        blocked = self.session.registry.blocked
+        if blocked.order.own:
+            blocked.reports.on_left(self.channels)
         if self.is_asking:
             self._pass_on()
 
@@ -226,6 +279,8 @@ class BlockingWrite(BlockingCommand):
         got_nothing = type(reply) is ErrorReply or self._last_reply is reply
         if was_blocked and got_nothing:
             self._pass_on()
+        elif was_blocked and (blocked := self.session.registry.blocked).order.own:
+            blocked.reports.on_left(self.channels, is_served=True)
 
     def _pass_on(self) -> None:
         """Wakes the first waiter of each key that may have something which this command has not taken."""

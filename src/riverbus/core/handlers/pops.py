@@ -2,7 +2,8 @@
 
 A pop changes data, so each attempt is a write to the Raft log. A blocked client makes an attempt only when the local
 replica has an element that no other pop in flight has claimed. Idle clients therefore cause no log traffic, and one new
-element wakes one blocked client per node. The order of the log decides which node's client receives the element.
+element wakes one blocked client per node. That client lets older waiters of other nodes go first
+(core/delivery/waiter_order.py), and the order of the log decides among the remaining ones.
 
 If the client has disconnected by the time its pop is applied, the popped elements are pushed back. A move such as
 BLMOVE needs no undo, because its element is safe in the destination key.
@@ -51,7 +52,7 @@ def pop(session: Session, command: PopFirst | ListMove) -> Reply:
 class BlockingPop(BlockingWrite):
     """A pop or a move that may wait, or that chooses among the keys of several shards."""
 
-    __slots__ = ("_expire_ms", "_is_fresh", "_liveness_claim", "_refused_since", "_shards", "_write_claim")
+    __slots__ = ("_early_claim", "_expire_ms", "_is_fresh", "_refused_since", "_shards", "_write_claim")
     command: PopFirst | ListMove
     timeout_of = attrgetter("timeout_ms")
 
@@ -62,12 +63,12 @@ class BlockingPop(BlockingWrite):
         else:
             self.channels = keys[:1]  # a move waits only for its source
             self.group = "list"
-        self.is_asking = False
+        self.is_asking = self._has_stepped_aside = False
         self._last_reply = NULL_ARRAY if command.timeout_ms is None else None
         self._shards = sorted(set(map(session.backend.shard_of, keys)))
         self._is_fresh = False  # the replicas have all that was acknowledged before the command came
         self._refused_since: float | None = None
-        self._liveness_claim: Claim | None = None
+        self._early_claim: Claim | None = None
 
     @staticmethod
     def takes(session: Session, command: PopFirst | ListMove) -> bool:
@@ -78,15 +79,16 @@ class BlockingPop(BlockingWrite):
 
     @classmethod
     def start_all(cls, registry: Registry, batch: list[Self]) -> None:
-        """Submits at once the pops that find an element and no earlier waiter.
+        """Submits at once the pops that find an element and no earlier waiter on any node.
 
         The others join the wait queue. So does the pop of a proxy, which may need a liveness check first.
         """
-        waiting = registry.blocked.waiting
+        waiting, remote = registry.blocked.waiting, registry.blocked.order.remote
         attempts = {}
         for pop in batch:
             is_simple = pop._last_reply is None and len(pop._shards) == 1 and not pop.session.is_proxy
             is_first = is_simple and not any(map(waiting.__contains__, pop.channels))
+            is_first = is_first and (not remote or remote.keys().isdisjoint(pop.channels))
             key = pop._ready_key() if is_first else None
             if key is not None:
                 pop.session.blocked_read = pop
@@ -182,6 +184,11 @@ class BlockingPop(BlockingWrite):
                 return key
         return None
 
+    def _available(self) -> tuple[bytes, int] | None:
+        key = self._ready_key()
+        summary = None if key is None else self._summary(key)
+        return None if key is None or summary is None else (key, summary.length)
+
     # --- an attempt ---------------------------------------------------------------------------------------------------
 
     def ask(self) -> None:
@@ -199,7 +206,7 @@ class BlockingPop(BlockingWrite):
             self._refused_since = None
 
     def _claim(self) -> None:
-        """Keeps other waiters from the elements that this pop will take if its client proves to be connected.
+        """Keeps other waiters from the elements that this pop will take after a hold or a liveness check.
 
         The claim counts as a move into its own key. So reads that wait for it also wait for the pop that follows.
         """
@@ -208,13 +215,13 @@ class BlockingPop(BlockingWrite):
             return
         claims = self.session.registry.blocked.claims
         if isinstance(self.command, ListMove):
-            self._liveness_claim = claims.add((key, key, self.command.new_key), 1)
+            self._early_claim = claims.add((key, key, self.command.new_key), 1)
         else:
-            self._liveness_claim = claims.add((key, key), self.command.limit or 1)
+            self._early_claim = claims.add((key, key), self.command.limit or 1)
 
-    def _unclaim(self) -> None:
-        claim = self._liveness_claim
-        self._liveness_claim = None
+    def unclaim(self) -> None:
+        claim = self._early_claim
+        self._early_claim = None
         if claim is not None:
             self.session.registry.blocked.claims.remove(claim)
 
@@ -250,7 +257,8 @@ class BlockingPop(BlockingWrite):
         has_popped = isinstance(self.command, PopFirst) and isinstance(result, list)
         if has_popped and session.remote is not None and session.blocked_read is self and not self._has_left:
             session.remote.check_liveness(partial(self._finish_attempt, result))
-            self._pass_on()
+            session.registry.blocked.reports.on_left(self.channels, is_served=True)
+            self._step_aside()
         else:
             self._finish_attempt(result)
 

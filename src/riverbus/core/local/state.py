@@ -30,6 +30,7 @@ from riverbus.core.state.keys.uses import KeyUses
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.scanning import Page
 from riverbus.core.state.streams.http_reads import read_page
+from riverbus.core.state.streams.inspection import unread_entries
 from riverbus.limits import SCAN_NAMES_PER_STEP
 from riverbus.messages import ID_MAX, ID_MIN, Message, MessageId, is_time
 from riverbus.messages.history_pages import HistoryPage, HistoryQuery
@@ -331,6 +332,7 @@ ANSWERS: dict[type, Callable[[StateMachine, Any, int], object]] = {
     queries.KeyHasChanged: lambda machine, query, now_ms: machine.has_changed(query.key, query.version, now_ms),
     queries.KeySummary: _key_summary,
     queries.StreamLastId: lambda machine, query, _: machine.last_id(machine.store.log_name(query.key)),
+    queries.UnreadEntries: lambda machine, it, now_ms: unread_entries(machine.keyspace, it.key, it.group, now_ms),
     queries.ReadStream: lambda machine, it, now_ms: read_page(machine.keyspace, it, max(now_ms, machine.time_ms)),
     queries.LeaseHolders: _lease_holders,
     queries.KeyCount: lambda machine, query, _: machine.key_count_of(query.database),

@@ -81,6 +81,13 @@ class StreamLastId(Query[MessageId]):
     key: bytes
 
 
+class UnreadEntries(Query[int | None]):
+    """Estimates how many entries a group has yet to read. It is 0 only if there are none, and None without a group."""
+
+    key: bytes
+    group: bytes
+
+
 class ReadStream(Query[StreamPage]):
     """The entries after an offset, at least one if there is one, and the stream's facts. It renews no TTL.
 

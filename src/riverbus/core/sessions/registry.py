@@ -418,6 +418,8 @@ class Registry(Delivery):
         self.reads.on_tick()
         self.stored_users.on_tick()
         self.listeners.on_tick()
+        if peers := self.cluster_broadcast.peer_nodes():
+            self.blocked.on_tick(peers)
         topology = self.backend.topology()
         if self.listeners.are_unwanted or not topology.is_cut_off:  # a brief loss of the quorum is not a failover
             self.masters.poll(topology.advertised[0])

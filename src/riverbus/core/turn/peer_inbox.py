@@ -66,6 +66,8 @@ class PeerInbox:
     def __init__(self, engine: InboxEngine, touch: Callable[[], None]) -> None:
         self._engine = engine
         self._touch = touch
+        self._waiters = engine.registry.blocked.reports
+        self._waiters.links = engine.links
         self.bad_messages = 0
         self.last_bad_message: str | None = None
 
@@ -99,6 +101,7 @@ class PeerInbox:
         engine.maintenance.on_peer_up(peer)
         engine.feeds.has_news = True
         engine.count_watcher.poll()
+        self._waiters.on_link_changed(peer)
         engine.relayer.report_losses(peer)
 
     def on_peer_down(self, peer: int) -> None:
@@ -112,6 +115,7 @@ class PeerInbox:
         engine.questions.on_lost(peer)
         engine.count_sender.forget(peer)
         engine.count_watcher.forget(peer)
+        self._waiters.on_link_changed(peer)
         engine.relayer.on_peer_down(peer)
 
     def _on_message(self, peer: int, message: kinds.PeerMessage) -> None:
@@ -168,6 +172,10 @@ class PeerInbox:
                 engine.count_sender.on_watch(peer, message)
             case kinds.SubscriberCounts():
                 engine.count_watcher.on_counts(peer, message)
+            case kinds.Waiters():
+                self._waiters.on_waiters(peer, message)
+            case kinds.AskWaiters():
+                self._waiters.on_asked(peer)
             case kinds.Health():
                 engine.maintenance.on_health(peer, message)
             case kinds.KeysRead():

@@ -252,6 +252,8 @@ _LAYOUTS = (
     _Layout(57, messages.FlushTime, "Q"),
     _Layout(58, messages.KeysRead, "*"),
     _Layout(59, messages.ReadRequest, "HQ8sB", _read_request),
+    _Layout(60, messages.AskWaiters, ""),
+    _Layout(61, messages.Waiters, "B*", lambda is_first, rows: messages.Waiters(_flag(is_first), rows)),
     _Layout(64, control.BulkRequest, "HQ"),
     _Layout(65, control.BulkOffer, "Q16s"),
     _Layout(66, control.BulkMissing, "*", lambda tail: control.BulkMissing(_text(tail)), _pack_reason),

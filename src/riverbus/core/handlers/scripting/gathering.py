@@ -277,7 +277,8 @@ class GatheredPipeline:
     def _add_pop(self, pop: Command) -> None:
         """Notes a blocking pop that is likely to find an element. Raises _OwnWay for any other blocking command.
 
-        The pop must not overtake a blocked client. It also stays alone if its client may be gone (handlers/pops.py).
+        The pop must not overtake a blocked client of any node. It also stays alone if its client may be gone
+        (handlers/pops.py).
         """
         session = self._session
         blocked = session.registry.blocked
@@ -285,7 +286,7 @@ class GatheredPipeline:
         if not self.is_logged or may_be_gone or not isinstance(pop, PopFirst | ListMove):
             raise _OwnWay
         keys = pop.keys if isinstance(pop, PopFirst) else (pop.key,)
-        if any(key in blocked.waiting or key in blocked.claims.newest for key in keys):
+        if any(key in blocked.waiting or key in blocked.claims.newest or key in blocked.order.remote for key in keys):
             raise _OwnWay
         for step in self.steps[next(reversed(self.pops), -1) + 1 :]:
             if step is not None and type(step) not in KEY_READS:

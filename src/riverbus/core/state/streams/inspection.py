@@ -248,6 +248,18 @@ def _lag(level: int, key: StreamKey, channel: Channel, group: Group) -> int | No
     return None if read == UNKNOWN else channel.added - read
 
 
+def unread_entries(space: BaseKeyspace, name: bytes, group_name: bytes, now_ms: int) -> int | None:
+    """Answers the query `UnreadEntries`."""
+    channel = log_to_read(space, name, now_ms)
+    if not isinstance(channel, Channel) or (key := channel.stream) is None:
+        return None
+    if (group := key.groups.get(group_name)) is None:
+        return None
+    if group.last_id >= channel.last_id:
+        return 0
+    return max(1, _lag(space.level, key, channel, group) or 0)  # XDEL hides the lag, and ENTRIESREAD can falsify it
+
+
 def _group_head(level: int, key: StreamKey, channel: Channel, group: Group) -> Map:
     return {
         b"last-delivered-id": group.last_id.to_bytes(),
