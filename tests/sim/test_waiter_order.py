@@ -5,7 +5,8 @@ from unittest.mock import patch
 
 import pytest
 
-from riverbus.core.delivery.waiter_order import WAITER_PATIENCE_S, WaiterOrder
+from riverbus.core.delivery.waiter_order import WaiterOrder
+from riverbus.limits import WAITER_PATIENCE_S
 from riverbus.messages.peer import AskWaiters, Waiters
 from riverbus.sim.network import SimLinks
 from tests.sim.stories import Stage

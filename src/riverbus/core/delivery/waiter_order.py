@@ -31,10 +31,6 @@ from riverbus.core.loop.run_queue import RunQueue
 from riverbus.core.loop.steps import Task
 from riverbus.core.ports.interfaces import Clock
 
-WAITER_TIE_S = 0.04  # waiters that began closer together compete freely, so that a busy queue seldom waits for a report
-WAITERS_STRICT_MAX = 8  # if more can be served at once, throughput matters more than who receives which element
-WAITER_STRICT_S = 0.1  # enough for that many commits, unless the disks are slow
-WAITER_PATIENCE_S = 0.3  # a healthy node needs about one round trip to put its pop into the log
 _RECHECK_S = 0.05
 
 type Group = bytes | str  # a consumer group, or the type that a pop takes
@@ -91,11 +87,11 @@ class WaiterOrder:
         if hold is not None and hold.waiters:  # it must not overtake them
             hold.waiters.append(waiter)
             return True
-        if hold is not None and now >= hold.due_since + WAITER_PATIENCE_S:
+        if hold is not None and now >= hold.due_since + limits.WAITER_PATIENCE_S:
             hold.due_since = inf
             if (overdue := self.remote.get(key, {}).get(hold.peer)) is not None:
                 overdue.ignored_until = now + limits.PEER_SILENCE_S
-        peer, ahead = self._older_than(waiter.began - WAITER_TIE_S, key, group, now)
+        peer, ahead = self._older_than(waiter.began - limits.WAITER_TIE_S, key, group, now)
         if not ahead:
             return False
         if hold is None:
@@ -107,7 +103,9 @@ class WaiterOrder:
         own = self.own.get(key, {}).get(group, ())
         if elements > ahead + bisect_left(own, waiter.began):
             waiters = len(own) + self._older_than(inf, key, group, now)[1]
-            hold.is_parallel |= min(elements, waiters) > WAITERS_STRICT_MAX or now >= hold.since + WAITER_STRICT_S
+            hold.is_parallel |= (
+                min(elements, waiters) > limits.WAITERS_STRICT_MAX or now >= hold.since + limits.WAITER_STRICT_S
+            )
             if hold.is_parallel:
                 return False
         hold.waiters.append(waiter)
@@ -154,7 +152,7 @@ class WaiterOrder:
             self._clock.schedule(now + _RECHECK_S, partial(self._on_timer, key, group, hold))
             if hold.waiters or hold.is_rechecking:
                 self._recheck_soon(key, group, hold)
-            elif now >= hold.needed_at + WAITER_PATIENCE_S:
+            elif now >= hold.needed_at + limits.WAITER_PATIENCE_S:
                 self._end(key, group)
 
     def _recheck_soon(self, key: bytes, group: Group, hold: _Hold) -> None:

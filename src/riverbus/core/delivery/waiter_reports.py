@@ -27,7 +27,6 @@ from riverbus.core.model.levels import ORDERED_WAITERS
 from riverbus.core.ports.interfaces import Backend, Cancellable, Links
 from riverbus.messages.peer import AskWaiters, Waiters
 
-WAITERS_REPORTED_MAX = 512  # the oldest of each key. Later waiters are reported as these leave
 _REPORTED_AFTER_S = 0.02  # a waiter is reported within twice this time
 _PAUSE_S = 0.005  # between two frames, so that a busy queue does not wake the peers for each job
 _FRAME_BYTES = 64 * limits.KIB  # the remaining keys follow in the next frame
@@ -122,7 +121,7 @@ class WaiterReports:
         starts: Starts = {}
         has_newer = False
         competing = ((it.group, it.began) for it in self._waiters_of(key) if it.group is not None and it.is_in_line)
-        for group, began in islice(competing, WAITERS_REPORTED_MAX):
+        for group, began in islice(competing, limits.WAITERS_REPORTED_MAX):
             if began + _REPORTED_AFTER_S <= now:
                 starts.setdefault(group, []).append(began)
             else:
