@@ -3,6 +3,7 @@
 import pytest
 from msgspec import msgpack
 
+from riverbus.core.access.revocations import Revocations
 from riverbus.messages import Message, MessageId, feed
 from riverbus.messages.history_pages import HistoryPage, HistoryQuery
 from riverbus.messages.http_streams import JSON, LeaseNews, LeaseRequest, Marking, StreamFacts
@@ -29,7 +30,6 @@ FACTS_OF_12 = (
         (feed.EndProxy(7, "stop"), feed.ToHome, "931807a473746f70"),
         (feed.ReadKeys(7, "/k", "a"), feed.ToHome, "942707a22f6ba161"),
         (FetchedKeys(b"{}", 2.0, "e"), FetchedKeys, "93c4027b7dcb4000000000000000a165"),
-        (feed.TokensRevoked([Revocation("1", "a", 5, "*", 9)]), feed.ToGateway, "924f9195a131a16105a12a09"),
         (NEWS, LeaseNews, "920991c4027732"),
         (FACTS, StreamFacts, FACTS_OF_12),
     ],
@@ -37,6 +37,14 @@ FACTS_OF_12 = (
 def test_a_record_keeps_its_bytes(value, kind, stored):
     assert msgpack.encode(value).hex() == stored
     assert msgpack.decode(bytes.fromhex(stored), type=kind) == value
+
+
+@pytest.mark.parametrize(("step", "stored"), [(0, "924f9195a131a16105a12a09"), (2, "924f9196a131a16105a12a0902")])
+def test_a_withdrawal_keeps_its_bytes(step, stored):
+    row, table = Revocation("1", "a", 5, "*", 9, step), Revocations()
+    table.merge([row])
+    assert msgpack.encode(feed.TokensRevoked(table.since())).hex() == stored
+    assert msgpack.decode(bytes.fromhex(stored), type=feed.ToGateway) == feed.TokensRevoked([row])
 
 
 def test_a_gateway_ignores_the_empty_rooms_that_a_home_of_0_6_sends_with_a_skip():

@@ -161,6 +161,22 @@ def refused_with_room() -> Iterator[None]:
         yield
 
 
+@contextmanager
+def admissions_are_forgotten() -> Iterator[None]:
+    """A client that resumes by name gets a gap in place of its private events, and the server's state excuses that."""
+    take_offset = NamedSession.take_offset
+
+    def forgetful(session: NamedSession, offset: Any) -> None:
+        take_offset(session, offset)
+        session.admissions = {}
+
+    with (
+        patch.object(NamedSession, "take_offset", forgetful),
+        patch.object(NamedSession, "follows_gap", lambda *_: True),
+    ):
+        yield
+
+
 PUSHER_MUTANTS: dict[str, Mutant] = {
     "dead nodes keep their members": Mutant(dead_nodes_keep_their_members, ("E2",), _PAGES),
     "list taken before the entry": Mutant(list_taken_before_the_entry, ("E1",), _PAGES),
@@ -171,6 +187,7 @@ PUSHER_MUTANTS: dict[str, Mutant] = {
     "no grace": Mutant(no_grace, ("E3",), _PAGES),
     "since off by one": Mutant(since_off_by_one, ("E5",), _PAGES),
     "marks without answers": Mutant(marks_without_answers, ("E5",), _CALM),
+    "admissions are forgotten": Mutant(admissions_are_forgotten, ("E5",), _CALM),
     "nobody is spared": Mutant(nobody_is_spared, ("E6",), _PAGES),
     "any signature will do": Mutant(any_signature_will_do, ("E7",), _PAGES),
     "signatures include history": Mutant(signatures_include_history, ("E7",), _PAGES),

@@ -718,14 +718,14 @@ class Cause(Enum):
     AUTH_OUTDATED = (
         401,
         4200,
-        "this authorization names no user, and may be older than a ban or removal: ask for a new one",
+        "this authorization names no user, and may be older than a removal from the channel: ask for a new one",
         "No action is needed if clients authorize again. To spare them, sign them in, or sign a user_id in "
         "channel_data.",
     )
     SSE_ISSUED_MISSING = (
         401,
         0,
-        "this app has banned or removed a user, so a signed URL must state when it was issued",
+        "a user was removed from this channel, so a signed URL must state when it was issued",
         "Add `issued` with the current time in Unix seconds, and sign `sse:EXPIRES:ISSUED:CHANNEL`.",
     )
     SSE_ISSUED_INVALID = (

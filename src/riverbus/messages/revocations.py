@@ -16,9 +16,10 @@ class Revocation(NamedTuple):
     until_s: _Number  # the last second of the tokens that are refused
     scope: str = ONLY_TOKENS
     stamp: _Number = 0  # it holds for the connections that began before this stamp
+    step: _Number = 0  # the correction of the clocks that `until_s` has followed (`ClockSteps.taken`)
 
 
-if TYPE_CHECKING:  # a row of ONLY_TOKENS is written without its defaults, as level 11 has it
-    Row = tuple[str, str, int] | Revocation
+if TYPE_CHECKING:  # a row is written without its trailing defaults, as the earlier levels have it
+    Row = tuple[str, str, int] | tuple[str, str, int, str, int] | Revocation
 else:
     Row = Revocation

@@ -14,7 +14,7 @@ E6: An event that excludes a socket ID never reaches that client, not even from 
 
 E7: A client receives only events that were sent to its app and channel, and only if it is authorized to subscribe.
 In a private channel, it receives no event that was acknowledged before its first request to subscribe. A gap for that
-reason is correct only for a client that the cluster has not admitted yet, as when an upgrade has just been finalized.
+reason may cover only events from before the client's first confirmed subscription.
 """
 
 from __future__ import annotations
@@ -25,9 +25,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from riverbus.core.pusher.admissions import digest_of
 from riverbus.core.pusher.publishing import NewEvent, Outcome, publish
-from riverbus.core.pusher.resuming import NamedSession
 from riverbus.core.pusher.signatures import sign
 from riverbus.limits import WEB_AWAY_MS
 from riverbus.messages import BusError, MessageId
@@ -57,8 +55,6 @@ class EventListener(PusherJs):
         self.seen_at = 0.0  # when it was last connected, as far as it knows
         self._is_greeted = False
         self._last: dict[str, str] = {}  # by channel: the id of its newest event, for resume.js
-        self._admitted: set[str] = set()  # the channels in which it can prove an admission
-        self._may_be_withheld: dict[str, bool] = {}  # by channel: its newest subscription had no such proof
         self._said = 0
 
     def choose(self, socket: WebSocketClient) -> None:
@@ -81,15 +77,6 @@ class EventListener(PusherJs):
         if self._is_greeted:
             self._is_greeted, self.seen_at = False, self.clock.now
 
-    def _note_admission(self, socket: WebSocketClient, channel: str, id_: str) -> None:
-        session = socket.session
-        is_logged = isinstance(session, NamedSession) and digest_of(channel) in session.admissions
-        is_gap_repeated = isinstance(session, NamedSession) and session.follows_gap(channel)
-        if (is_logged and not is_gap_repeated) or "." in id_:
-            self._admitted.add(channel)
-        else:
-            self._admitted.discard(channel)
-
     def on_message(self, socket: WebSocketClient, message: dict[str, Any], data: Any) -> None:
         channel = message.get("channel", "")
         if "id" in message:
@@ -103,11 +90,9 @@ class EventListener(PusherJs):
                 for name in CHANNELS:
                     self.clock.after(self.random.uniform(0.0, 0.1), partial(self._join, socket, name))
             case "pusher_internal:subscription_succeeded":
-                self._may_be_withheld[channel] = channel not in self._admitted or self.heard[channel].due is None
-                self._note_admission(socket, channel, message.get("id", ""))
                 self.checker.on_subscribed(self, channel)
             case "pusher:gap":
-                is_withheld = data.get("reason") == Cause.HISTORY_NOT_GRANTED.code and self._may_be_withheld[channel]
+                is_withheld = data.get("reason") == Cause.HISTORY_NOT_GRANTED.code
                 self.checker.on_gap(self, channel, MessageId(*map(int, data["until"].split("-"))), is_withheld)
             case "number":
                 self.checker.on_event(self, channel, data)
@@ -326,10 +311,12 @@ class EventChecker:
     def on_gap(self, web_client: EventListener, channel: str, until: MessageId, is_withheld: bool) -> None:
         if web_client.kind == "plain":
             self.say("C35", web_client, channel, "was sent a gap notification, which it has not asked for")
-        if not is_withheld:
-            self._world.on_gap(web_client.app.prefix.decode() + channel, until)
         heard, events = web_client.heard[channel], self._log(web_client, channel).events()
         behind = sum(event.id <= until for event in events)
+        if not is_withheld:
+            self._world.on_gap(web_client.app.prefix.decode() + channel, until)
+        elif missing := self._missing(web_client, channel, heard.due or 0, behind):
+            self.say("E5", web_client, channel, f"was refused {missing[:3]}, from after its admission")
         heard.due = max(heard.due or 0, behind)
 
     def say(self, rule: str, web_client: PusherJs, channel: str, text: str) -> None:

@@ -3,11 +3,12 @@
 The backend stops signing subscriptions for a user before it withdraws the user's access. The user's browser keeps
 trying the credentials that it already has: its token on any process, and its signatures on the socket for which they
 were issued. It also requests history. Half of the published events bypass the Raft log. Each user has four browsers,
-of which two have credentials that name no user.
+of which two have credentials that name no user. A ban does not concern those two.
 
 - A5: An event that is published after a confirmed withdrawal does not reach the user.
 - A6: A client loses only the access that the backend asked to withdraw from its user. Only a client that names no user
-  is made to authorize again because of another user.
+  is made to authorize again because of another user, and only after a removal from its channel. Bystanders with each
+  kind of credential check this in a channel from which nobody is removed.
 """
 
 from __future__ import annotations
@@ -37,6 +38,8 @@ from riverbus.sim.clock import EPOCH_MS
 from riverbus.sim.process import SimProcess
 
 _CHANNELS = ("private-team", "private-board", "private-inbox")
+_LOBBY = "private-lobby"
+_WITHDRAWN = Cause.AUTH_OUTDATED, Cause.ACCESS_CHANGED, Cause.TOKEN_REVOKED, Cause.USER_BANNED, Cause.USER_REMOVED
 _USERS = 3
 _CALL_PACE_S, _EVENT_PACE_S, _RETRY_PACE_S = (0.1, 0.9), (0.02, 0.2), (0.3, 2.0)
 _LINGER_S = 4.0  # a banned user's clients try for so long, and then become those of a new user
@@ -69,6 +72,9 @@ class Moderator:
             for has_token, is_named in product((False, True), repeat=2):
                 random = Random(self._random.getrandbits(64))
                 StubbornClient(self._web_clients, self, seat, random, has_token=has_token, is_named=is_named)
+        for has_token, is_named in product((False, True), repeat=2):
+            random = Random(self._random.getrandbits(64))
+            Bystander(self._web_clients, self, random, has_token=has_token, is_named=is_named)
         self._publish_some()
         self._world.clock.after(1.0, self._call_some)
 
@@ -132,10 +138,10 @@ class Moderator:
 
     # --- the checker --------------------------------------------------------------------------------------------------
 
-    def on_heard(self, account: _Account, server: SimProcess, message: dict[str, Any]) -> None:
+    def on_heard(self, account: _Account, is_named: bool, server: SimProcess, message: dict[str, Any]) -> None:
         era, _, number = message["data"].rpartition("/")
         ends = account.confirmed
-        last = min(ends.get(message["channel"], inf), ends.get(EVERYTHING, inf))
+        last = min(ends.get(message["channel"], inf), ends.get(EVERYTHING, inf) if is_named else inf)
         if era == self._world.era and int(number) > last:
             self._world.say("A5", account.name, f"got {message} at {server}, and lost its access after event {last}")
 
@@ -143,26 +149,73 @@ class Moderator:
         if scope not in account.asked:
             self._world.say("A6", account.name, f"lost {scope}, and the backend has taken {sorted(account.asked)}")
 
-    def on_named_bystander_disturbed(self, account: _Account) -> None:
-        self._world.say("A6", account.name, "was treated like a client that names no user")
+    def on_bystander_disturbed(self, name: str, error_code: str) -> None:
+        self._world.say("A6", name, f"got {error_code} because of another user")
 
 
-class StubbornClient(PusherJs):
+class _Subscriber(PusherJs):
+    """A web client with a token or with signatures, which may name its user."""
+
+    def __init__(self, web_clients: WebClients, backend: Moderator, name: str, random: Random, has_token: bool) -> None:
+        super().__init__(web_clients, name, random, OTHER_APP)
+        self._backend = backend
+        self._has_token = has_token
+        self._issued_s = backend.now_s - TIMESTAMP_APART_S - 1  # older than any call, by any clock that takes one
+
+    def choose(self, socket: WebSocketClient) -> None:
+        self.do(self.random.choice(("reload", "doze", "stay")), socket)
+
+    def _join_as(self, user: str | None, socket: WebSocketClient, name: str) -> None:
+        if self.socket is not socket or self.web_clients.is_stopped:
+            return
+        if self._has_token:
+            rights = Rights(subscribe=("*",), history=("*",))
+            token = issue(self.app.secret, rights, user, None, self._issued_s, limits.TOKEN_TTL_S_MAX)
+            socket.say("pusher:subscribe", {"channel": name, "auth": token, "since": "-2"})
+        elif user is None:
+            self.subscribe(socket, name, since="-2")
+        else:
+            data = msgspec.json.encode({"user_id": user}).decode()
+            self.subscribe(socket, name, f":{data}", channel_data=data, since="-2")
+
+
+class Bystander(_Subscriber):
+    """A web client whose user and whose channel the backend never names in a call."""
+
+    def __init__(
+        self, web_clients: WebClients, backend: Moderator, random: Random, *, has_token: bool, is_named: bool
+    ) -> None:
+        super().__init__(web_clients, backend, "a bystander", random, has_token)
+        self._user = "bystander" if is_named else None
+
+    def on_message(self, socket: WebSocketClient, message: dict[str, Any], data: Any) -> None:
+        if message["event"] == "pusher:connection_established":
+            self.clock.after(self.random.choice((0.0, 1.0)), partial(self._join_as, self._user, socket, _LOBBY))
+        elif message["event"] == "pusher:subscription_error" and data["error_code"] in [it.code for it in _WITHDRAWN]:
+            self._backend.on_bystander_disturbed(self.name, data["error_code"])
+
+    def on_closed(self, socket: WebSocketClient) -> None:
+        for cause in _WITHDRAWN:
+            if _was_closed_for(socket, cause):
+                self._backend.on_bystander_disturbed(self.name, cause.code)
+        super().on_closed(socket)
+
+
+def _was_closed_for(socket: WebSocketClient, cause: Cause) -> bool:
+    """True if the last bytes that the server has written are this error, which need not have arrived."""
+    return f'"error_code":"{cause.code}"'.encode() in socket.last_written
+
+
+class StubbornClient(_Subscriber):
     """A web client that comes back after any close code, and subscribes again after any refusal."""
 
     def __init__(
         self, web_clients: WebClients, backend: Moderator, seat: int, random: Random, *, has_token: bool, is_named: bool
     ) -> None:
-        super().__init__(web_clients, f"stubborn client {seat}", random, OTHER_APP)
-        self._backend = backend
+        super().__init__(web_clients, backend, f"stubborn client {seat}", random, has_token)
         self._seat = seat
-        self._has_token = has_token
         self._is_named = is_named
         self._account = backend.accounts[seat]
-        self._issued_s = backend.now_s - TIMESTAMP_APART_S - 1  # older than any call, by any clock that takes one
-
-    def choose(self, socket: WebSocketClient) -> None:
-        self.do(self.random.choice(("reload", "doze", "stay")), socket)
 
     def on_code(self, code: int) -> None:
         """Ignores the close code."""
@@ -172,8 +225,9 @@ class StubbornClient(PusherJs):
             return
         if socket.sent_code == TERMINATED.code:
             self._backend.on_withdrawn(self._account, EVERYTHING)
-        if self._is_named and socket.session.ended_by == (Cause.AUTH_OUTDATED.socket_code, Cause.AUTH_OUTDATED.text):
-            self._backend.on_named_bystander_disturbed(self._account)
+        foreign = Cause.AUTH_OUTDATED if self._is_named else Cause.USER_BANNED
+        if _was_closed_for(socket, foreign):
+            self._backend.on_bystander_disturbed(self._account.name, foreign.code)
         self._lose(self.random.uniform(0.0, 0.5))
 
     def on_message(self, socket: WebSocketClient, message: dict[str, Any], data: Any) -> None:
@@ -185,7 +239,7 @@ class StubbornClient(PusherJs):
                     self._backend.on_withdrawn(self._account, message["channel"])
                 self.clock.after(self.random.uniform(*_RETRY_PACE_S), partial(self._join, socket, message["channel"]))
             case "logged" | "relayed":
-                self._backend.on_heard(self._account, socket.node, message)
+                self._backend.on_heard(self._account, self._is_named, socket.node, message)
 
     def _log_in(self, socket: WebSocketClient) -> None:
         """Gets the credentials for a new connection, and uses them now or later."""
@@ -207,21 +261,4 @@ class StubbornClient(PusherJs):
             self.do("reload", socket)
 
     def _join(self, socket: WebSocketClient, name: str) -> None:
-        if self.socket is not socket or self.web_clients.is_stopped:
-            return
-        user = self._account.name if self._is_named else None
-        if self._has_token:
-            token = issue(
-                self.app.secret,
-                Rights(subscribe=("*",), history=("*",)),
-                user,
-                None,
-                self._issued_s,
-                limits.TOKEN_TTL_S_MAX,
-            )
-            socket.say("pusher:subscribe", {"channel": name, "auth": token, "since": "-2"})
-        elif user is None:
-            self.subscribe(socket, name, since="-2")
-        else:
-            data = msgspec.json.encode({"user_id": user}).decode()
-            self.subscribe(socket, name, f":{data}", channel_data=data, since="-2")
+        self._join_as(self._account.name if self._is_named else None, socket, name)

@@ -6,9 +6,10 @@ import msgspec
 import pytest
 
 from riverbus import limits
-from riverbus.core.pusher import users
 from riverbus.core.pusher.signatures import sign
+from riverbus.core.pusher.withdrawals import withdraw
 from riverbus.messages.pusher import ClientEvent, Join, SignIn
+from riverbus.messages.revocations import EVERYTHING
 from tests.core.pusher.browser import APP, SUCCEEDED, Browser, say
 
 ROOM = "presence-room"
@@ -93,6 +94,6 @@ def test_a_watchlist_and_the_end_of_a_users_connections(home, linked):
     home.advance(limits.GATEWAY_LEASE_S + 1)
     lists = [{"name": "online", "user_ids": ["ann"]}, {"name": "offline", "user_ids": ["cat"]}]
     assert [json.loads(data)["events"] for event, data in told(bob) if event == "watchlist_events"] == [lists]
-    users.terminate(linked.gateway, APP, "ann")
+    withdraw(linked.gateway.pusher, APP, "ann", EVERYTHING, 0, lambda _: None)
     home.settle()
     assert ann.read()[-1] == {"close": 4009}

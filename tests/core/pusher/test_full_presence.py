@@ -9,8 +9,10 @@ from riverbus import limits
 from riverbus.commands import PresenceMember, PresenceUpdate
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher import users
+from riverbus.core.pusher.withdrawals import withdraw
 from riverbus.messages.pusher import Quit, Webhook
 from riverbus.messages.refusals import CAUSES
+from riverbus.messages.revocations import EVERYTHING
 from tests.core.gateway.test_pages import enter, sign_in, told
 from tests.core.pusher.browser import APP, Browser
 from tests.core.pusher.test_app_limits import Place
@@ -70,7 +72,7 @@ def test_a_user_who_waits_for_room_can_be_disconnected_and_is_forgotten(full):
     page = full.page()
     sign_in(page, "ann")
     full.home.advance(limits.GATEWAY_LEASE_S + 1)
-    users.terminate(full.home.engine, HOOKED, "ann")
+    withdraw(full.home.engine.pusher, HOOKED, "ann", EVERYTHING, 0, lambda _: None)
     full.home.settle()
     assert page.read()[-1] == {"close": 4009}
     page.session.on_closed()

@@ -13,8 +13,8 @@ from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher.publishing import NewEvent, publish
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.pusher.signatures import sign
-from riverbus.core.pusher.users import WATCHLIST, terminate
-from riverbus.messages import BusError, Kind, NotAccepted
+from riverbus.core.pusher.users import WATCHLIST
+from riverbus.messages import Kind
 from riverbus.messages.pusher import USER_CHANNEL, Join, SignIn
 from tests.core.fakes import FakeNode
 from tests.core.pusher.attending import APP, LISTED, Page, edge_of
@@ -109,12 +109,8 @@ def test_a_page_sees_who_of_its_watchlist_is_online(node: FakeNode, pusher: Push
 
 def test_all_pages_of_a_user_can_be_ended(node: FakeNode, pusher: PusherService) -> None:
     ann, second, bob = (signed_in(node, pusher, user) for user in ("ann", "ann", "bob"))
-    told: list[BusError | None] = []
-    terminate(node, APP, "ann", told.append)
+    pusher.withdraw(APP.id, "ann", "*")
     node.settle()
-    node.refusal = NotAccepted("no leader")
-    terminate(node, APP, "bob", told.append)
-    assert told == [None, node.refusal]
     assert [page.output.is_closed for page in (ann, second, bob)] == [True, True, False]
     assert ann.take()[-1][1]["code"] == 4009
 

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from riverbus import limits
-from riverbus.commands import WithdrawAccess
+from riverbus.commands import Dismiss, WithdrawAccess
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher import users
 from riverbus.core.pusher.signatures import sign
@@ -284,11 +284,8 @@ def test_an_app_with_tokens_can_ban_without_waiting(site) -> None:
     assert site.home.now - began < 1
 
 
-def test_an_app_that_revokes_nothing_closes_only_signed_in_connections(site) -> None:
-    app = replace(APP, terminate_revokes=False)
-    site.home.engine.pusher.configure([app])
-    site.home.advance(2 * limits.TICK_S)
+def test_the_ban_of_an_older_node_that_revokes_nothing_closes_only_signed_in_connections(site) -> None:
     signed_in, member = site.page(SignIn(site.token())), site.member()
-    users.terminate(site.core, app, "ann")
+    submit_one(site.core, 0, Dismiss(users.channel_of(APP, "ann")))
     assert site.tell(signed_in)[-1] == 4009
     assert site.hears(member)

@@ -8,6 +8,7 @@ from riverbus import commands as c
 from riverbus import limits
 from riverbus.core.model.clock_steps import NO_STEPS, ClockSteps
 from riverbus.core.model.levels import CLOCK_STEPS
+from riverbus.core.model.receipts import Receipt
 from riverbus.core.state.channels.windows import RestoreGaps
 from tests.core.state.shard import Shard, body
 from tests.core.state.streams.over_http import HttpShard
@@ -91,3 +92,11 @@ def test_many_small_jumps_do_not_displace_a_large_one() -> None:
         gaps = gaps.with_jump(2 * HOUR_MS + 10_000 * number, 3000)
     assert len(gaps.jumps) == limits.CLOCK_JUMPS_MAX
     assert gaps.due_ms(0, 0) > HOUR_MS
+
+
+def test_a_step_forward_does_not_make_the_relay_of_an_outbox_look_silent() -> None:
+    shard = Shard()
+    receipts = shard.machine.keyspace.tables.receipts
+    receipts[b"outbox"] = Receipt(None, shard.at_ms - 5, b"")
+    step(shard, HOUR_MS)
+    assert receipts[b"outbox"].reported_ms == shard.at_ms - 5

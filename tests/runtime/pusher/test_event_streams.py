@@ -23,6 +23,7 @@ from tests.runtime.pusher.edges import Front, serving
 from tests.runtime.pusher.test_tokens import APP, BACKEND
 
 EXPIRES = 2**40
+WITH_HISTORY = replace(APP, open_history=("*",))
 
 
 def signed(*channels: str) -> str:
@@ -68,7 +69,7 @@ async def test_a_bad_list_is_refused_with_its_cause() -> None:
 async def test_private_channels_need_a_token_or_a_signature_each_and_one_refusal_refuses_all() -> None:
     token, both = BACKEND.token(subscribe=["private-a*", "presence-b"], history="*"), "private-a,c,presence-b"
     events = ["private-a:message", "1", "c:message", "2", "presence-b:message", "3"]
-    async with within(30), serving(APP) as front:
+    async with within(30), serving(WITH_HISTORY) as front:
         for number, name in enumerate(both.split(","), 1):
             front.publish(f"1:{name}".encode(), b"%d" % number)
         for query in (f"token={token}", f"auth={token}", signed("private-a", "presence-b")):
@@ -85,9 +86,30 @@ async def test_private_channels_need_a_token_or_a_signature_each_and_one_refusal
             assert (answer.status_code, cause in answer.text) == (status, True), answer.text
 
 
+@pytest.mark.parametrize("path", ["private-a", "c,private-a"])
+async def test_a_signed_url_resumes_but_reads_nothing_from_before_its_first_request(path) -> None:
+    url = f"/sse/key/{path}?{signed('private-a')}"
+    async with within(30), serving(APP) as front:
+        front.publish(b"1:private-a", b"earlier")
+        async with front.stream(f"{url}&since=0") as lines:
+            while "history_not_granted" not in (line := await anext(lines)):
+                assert "earlier" not in line
+            front.publish(b"1:private-a", b"live")
+            seen = []
+            while seen[-1:] != ["data: live"]:
+                seen.append(await anext(lines))
+        assert "data: earlier" not in seen
+        last_id = [line for line in seen if line.startswith("id: ")][-1].removeprefix("id: ")
+        front.publish(b"1:private-a", b"missed")
+        async with front.stream(url, **{"last-event-id": last_id}) as lines:
+            assert await anext(line async for line in lines if line.startswith("data: ") and "{" not in line) == (
+                "data: missed"
+            )
+
+
 async def test_the_right_to_a_name_with_a_comma_opens_that_channel_and_none_of_its_parts() -> None:
     name = "private-a,private-b"
-    async with within(30), serving(APP) as front:
+    async with within(30), serving(WITH_HISTORY) as front:
         for channel in ("private-a", "private-b", name):
             front.publish(f"1:{channel}".encode(), channel.encode())
         for query in (signed(name), f"token={BACKEND.token(subscribe=name, history=name)}"):

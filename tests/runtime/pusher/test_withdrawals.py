@@ -99,11 +99,10 @@ async def test_a_ban_without_room_in_the_table_fails(monkeypatch) -> None:
         assert "ended all connections" in [line async for line in lines][-1]
 
 
-@pytest.mark.parametrize(("setting", "status"), [("terminate_revokes", 200), ("ban_waits", 401)])
-async def test_an_app_chooses_whether_terminating_revokes(setting, status) -> None:
-    app = AppSection(id=APP.id, key=APP.key, secret=APP.secret, **{setting: False}).app()
-    assert getattr(app, setting) is False
+async def test_a_ban_that_does_not_wait_revokes_tokens() -> None:
+    app = AppSection(id=APP.id, key=APP.key, secret=APP.secret, ban_waits=False).app()
+    assert app.ban_waits is False
     path = f"/sse/key/private-a?token={BACKEND.token(USER, subscribe='private-*')}"
     async with within(30), serving(app) as front:
         assert await BACKEND.terminate_connections(f"http://{front.address}", USER) == {}
-        assert (await front.client.head(path)).status_code == status
+        assert (await front.client.head(path)).status_code == 401

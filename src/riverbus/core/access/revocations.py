@@ -1,11 +1,12 @@
 """Stores revoked tokens and withdrawn access in shard 0's replicated state, of which each gateway has a copy.
 
-A row rejects the tokens that were issued to a user up to a given second. That timestamp only increases, so copies of
-the table can be merged in any order.
+A row rejects the tokens that were issued to a user up to a given second. That timestamp only increases, unless the
+clocks are corrected. A row then records the number of the correction (`step`), so copies of the table can still be
+merged in any order.
 
 A row is never evicted to free space. It is removed only when all affected tokens have expired, which takes one day. If
-an app's identity provider issues longer-lived tokens, a second row is written for them (`long_term`). One row
-for each app that has withdrawn access is permanent (core/pusher/signed_urls.py).
+an app's identity provider issues longer-lived tokens, a second row is written for them (`long_term`). The rows
+that reject signed URLs without a time of issue are permanent (core/pusher/signed_urls.py).
 
 A *withdrawal* is a row that removes a user's access to one channel or to everything. Each withdrawal also has a
 revocation number (`stamp`) that is higher than all previous numbers. A process uses that number to determine, without a
@@ -17,6 +18,7 @@ order, so any upstream node can tell from the gateway's newest rows where to res
 
 from __future__ import annotations
 
+from bisect import bisect_right, insort
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b
 from itertools import starmap
@@ -30,6 +32,11 @@ _Key = tuple[str, str, str]  # an app's id, a user, and a scope
 WHOLE_TOKEN = ONLY_TOKENS, EVERYTHING
 _KEPT_S = limits.TOKEN_TTL_S_MAX + limits.TOKEN_AHEAD_S  # the clock of another node may be behind
 _NEWEST_ROWS = 16  # they stand for a copy. One is too few, because its user may have been revoked again since
+NEVER_S = 2**53  # the second of a permanent row, which never comes
+REAUTHORIZE_S = 5 * limits.REAUTHORIZE_GAP_S  # a bystander of a removal has authorized again within this time
+_REAUTHORIZE_US = int(REAUTHORIZE_S * 1e6)
+_LONG_TERM = "+"
+_LONG_TERM_S = limits.PROVIDER_TTL_S_MAX - limits.TOKEN_TTL_S_MAX
 ROW_COST = 350  # the memory of a row without its names
 
 
@@ -44,6 +51,11 @@ class Revocations:
         # For each app and scope, with an empty user: the highest stamp and second of its withdrawals.
         self._last_stamps: SortedKeys[_Key] = SortedKeys(tuple[str, str, str])
         self._last_seconds: SortedKeys[_Key] = SortedKeys(tuple[str, str, str])
+        self._steps: SortedKeys[_Key] = SortedKeys(tuple[str, str, str])  # of the rows that have one
+        self._last_steps: SortedKeys[_Key] = SortedKeys(tuple[str, str, str])  # of `_last_seconds`
+        self.step = 0  # the highest of them
+        # For each channel with several removals: the stamps within REAUTHORIZE_S of the last, and the one before those.
+        self._recent_stamps: dict[_Key, list[int]] = {}
         self.changes = 0  # not replicated, like the next
         self.refused = 0
         self.memory = 0
@@ -71,6 +83,16 @@ class Revocations:
         key = app_id, "", scope
         return self._last_stamps.find(key) or 0, self._last_seconds.find(key) or 0
 
+    def settled_removal(self, app_id: str, name: str, now_ms: int) -> int:
+        """Returns the stamp of the channel's last removal whose bystanders have had time to authorize again, or 0."""
+        stamps = self._recent_stamps.get((app_id, "", name)) or [self.last_withdrawal(app_id, name)[0]]
+        count = bisect_right(stamps, 1000 * now_ms - _REAUTHORIZE_US)
+        return stamps[count - 1] if count else 0
+
+    def count_like(self, app_id: str, user: str) -> int:
+        """Returns the number of an app's rows, provided that all revoke the tokens of a user with a name so long."""
+        return self._shares.held_by(app_id) // _size((app_id, user, ONLY_TOKENS))
+
     def withdrawn_after(self, stamp: int) -> list[_Key]:
         """Returns the app, the user and the scope of each withdrawal with a higher stamp."""
         return self._stamps.between(self._stamps.count_up_to(stamp), len(self._stamps))
@@ -84,7 +106,7 @@ class Revocations:
         return self._shares.has_room(app_id, capacity, limits.REVOCATIONS_SHARE_OF_FREE)
 
     def merge(self, rows: Iterable[Row]) -> None:
-        """Adds rows. Of two for the same user and scope, the later second and the higher stamp stay."""
+        """Adds rows. Of two for the same user and scope, the higher stamp stays, and the later second of a step."""
         for row in starmap(Revocation, rows):
             key = _key_of(row)
             known_s = self._seconds.find(key)
@@ -96,13 +118,37 @@ class Revocations:
                 self._stamps.put(key, row.stamp)
                 self.stamp = max(self.stamp, row.stamp)
             if row.stamp:
-                last_stamp, last_s = self.last_withdrawal(row.app_id, row.scope)
-                self._last_stamps.put((row.app_id, "", row.scope), max(last_stamp, row.stamp))
-                self._last_seconds.put((row.app_id, "", row.scope), max(last_s, row.until_s))
-            if known_s is None or known_s < row.until_s or has_new_stamp:
+                self._note_withdrawal(row)
+            if _raise_second(self._seconds, self._steps, key, row) or has_new_stamp:
                 self.changes += 1
-                self._seconds.put(key, max(row.until_s, known_s or 0))
                 self._order.put(key, self.changes)
+            self.step = max(self.step, row.step)
+
+    def _note_withdrawal(self, row: Revocation) -> None:
+        key = row.app_id, "", row.scope
+        last_stamp = self._last_stamps.find(key) or 0
+        self._last_stamps.put(key, max(last_stamp, row.stamp))
+        _raise_second(self._last_seconds, self._last_steps, key, row)
+        if row.scope != EVERYTHING and last_stamp not in (0, row.stamp):
+            stamps = self._recent_stamps.setdefault(key, [last_stamp])
+            insort(stamps, row.stamp)
+            del stamps[: max(0, bisect_right(stamps, stamps[-1] - _REAUTHORIZE_US) - 1)]
+
+    def follow_step(self, step: int, step_s: int, now_s: int) -> Iterator[None]:
+        """Moves all rows with a correction of the clocks by `step_s`, after which the time is `now_s`. Yields per row.
+
+        A row does not say whether the clocks were already wrong when it was written. Moving it forward is always safe,
+        unless it would reject new tokens. Moving it back revives tokens, so only a row in the future moves back.
+        """
+        for row in starmap(Revocation, self.frozen()):
+            present_s = now_s + (_LONG_TERM_S if row.app_id.startswith(_LONG_TERM) else 0)
+            until_s = row.until_s
+            if step_s > 0:
+                until_s = max(until_s, min(until_s + step_s, present_s))
+            elif present_s + min(limits.TOKEN_AHEAD_S, -step_s // 2) < until_s < NEVER_S:
+                until_s = max(0, until_s + step_s)
+            self.merge([row._replace(until_s=until_s, step=step)])
+            yield
 
     # --- expiry -------------------------------------------------------------------------------------------------------
 
@@ -130,6 +176,7 @@ class Revocations:
         until_s = self._seconds[key]
         self._seconds.discard(key)
         self._order.discard(key)
+        self._steps.discard(key)
         self.memory -= _size(key)
         app_id, _, scope = key
         self._shares.add(app_id, -_size(key))
@@ -138,6 +185,8 @@ class Revocations:
             if self._last_seconds.find(last := (app_id, "", scope)) == until_s:  # all rows of the scope have expired
                 self._last_stamps.discard(last)
                 self._last_seconds.discard(last)
+                self._last_steps.discard(last)
+                self._recent_stamps.pop(last, None)
             count = len(self._stamps)
             self.stamp = self._stamps[self._stamps.between(count - 1, count)[0]] if count else 0
 
@@ -164,17 +213,20 @@ class Revocations:
 
     def change_of(self, rows: Sequence[Row]) -> int:
         """Returns the table's change counter as of the newest of these revocations, or 0 if it has none of them."""
-        keys = [(_key_of(row), row) for row in starmap(Revocation, rows[-_NEWEST_ROWS:])]
-        same = [key for key, row in keys if (self._seconds.find(key), self.stamp_of(*key)) == (row.until_s, row.stamp)]
+        named = {_key_of(row): row for row in starmap(Revocation, rows[-_NEWEST_ROWS:])}
+        same = [key for key, row in named.items() if key in self._seconds and Revocation(*self._row(key)) == row]
         return max((self._order[key] for key in same), default=0)
 
     def frozen(self) -> Iterator[Row]:
         """Returns all rows as they are now, oldest first. The table may change while they are read."""
-        seconds, stamps = self._seconds.frozen(), self._stamps.frozen()
-        return (_row_of(key, seconds, stamps) for key in self._order.frozen())
+        seconds, stamps, steps = self._seconds.frozen(), self._stamps.frozen(), self._steps.frozen()
+        return (_row_of(key, seconds, stamps, steps) for key in self._order.frozen())
 
     def _rows(self, start: int, stop: int) -> list[Row]:
-        return [_row_of(key, self._seconds, self._stamps) for key in self._order.between(start, stop)]
+        return [self._row(key) for key in self._order.between(start, stop)]
+
+    def _row(self, key: _Key) -> Row:
+        return _row_of(key, self._seconds, self._stamps, self._steps)
 
 
 def long_term(app_id: str, second: int) -> tuple[str, int]:
@@ -182,7 +234,7 @@ def long_term(app_id: str, second: int) -> tuple[str, int]:
 
     The second is shifted, so that the table, its copies and their expiry treat the row like any other.
     """
-    return derived_id("+", app_id), second + limits.PROVIDER_TTL_S_MAX - limits.TOKEN_TTL_S_MAX
+    return derived_id(_LONG_TERM, app_id), second + _LONG_TERM_S
 
 
 def derived_id(mark: str, app_id: str) -> str:
@@ -194,11 +246,24 @@ def _key_of(row: Revocation) -> _Key:
     return row.app_id, row.user, row.scope
 
 
-def _row_of(key: _Key, seconds: SortedKeys[_Key], stamps: SortedKeys[_Key]) -> Row:
+def _raise_second(seconds: SortedKeys[_Key], steps: SortedKeys[_Key], key: _Key, row: Revocation) -> bool:
+    """Stores the row's second and returns True, unless a later step or a later second of its step is stored."""
+    known_s = seconds.find(key)
+    if known_s is not None and (row.step, row.until_s) <= (steps.find(key) or 0, known_s):
+        return False
+    seconds.put(key, row.until_s)
+    if row.step:
+        steps.put(key, row.step)
+    return True
+
+
+def _row_of(key: _Key, seconds: SortedKeys[_Key], stamps: SortedKeys[_Key], steps: SortedKeys[_Key]) -> Row:
     app_id, user, scope = key
+    if step := steps.find(key):
+        return Revocation(app_id, user, seconds[key], scope, stamps.find(key) or 0, step)
     if scope == ONLY_TOKENS:
         return app_id, user, seconds[key]
-    return Revocation(app_id, user, seconds[key], scope, stamps.find(key) or 0)
+    return app_id, user, seconds[key], scope, stamps.find(key) or 0
 
 
 def _size(key: _Key) -> int:

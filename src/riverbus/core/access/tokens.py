@@ -85,14 +85,18 @@ class Grant(msgspec.Struct, frozen=True, eq=False, gc=False):
         """True if its user's access was taken away since it was issued: as a whole, or else for one of `scopes`."""
         if not table.memory or (user := self.user) is None:
             return False
+        return any(table.refuses(app_id, user, issued_s, scopes) for app_id, issued_s in self._issued())
+
+    def predates_removal(self, table: Revocations, name: str) -> bool:
+        """True if any user was removed from the channel since it was issued."""
+        return table.stamp > 0 and any(at <= table.last_withdrawal(app_id, name)[1] for app_id, at in self._issued())
+
+    def _issued(self) -> list[tuple[str, int]]:
+        """Returns the app ids of the rows that can refuse it, each with its second of issue in the terms of those."""
         issued_s = int(self.claims.iat) + (0 if self.provider is None else self.provider.rules.backdated_s)
-        if table.refuses(self.app_id, user, issued_s, scopes):
-            return True
-        outlasts_its_row = self.claims.exp - issued_s > limits.TOKEN_TTL_S_MAX
-        if not outlasts_its_row:
-            return False
-        long_id, shifted_s = long_term(self.app_id, issued_s)
-        return table.refuses(long_id, user, shifted_s, scopes)
+        if self.claims.exp - issued_s > limits.TOKEN_TTL_S_MAX:
+            return [(self.app_id, issued_s), long_term(self.app_id, issued_s)]
+        return [(self.app_id, issued_s)]
 
 
 _CacheKey: TypeAlias = tuple[str, str | tuple[Provider, KeySet], str]  # the app's id, what verifies it, and the token

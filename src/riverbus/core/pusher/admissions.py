@@ -10,9 +10,12 @@ client that repeats its last ID resumes without knowing about signatures. An eve
 signed list of admissions in its IDs instead, and the admissions of a client that resumes by name are in the log.
 
 An admission is void if the channel was withdrawn from the client's user afterward. Otherwise, a user who regains access
-could read what was published in between. Revocation numbers (`stamp`) are log times in microseconds, so the floor
-itself shows that it is newer than a withdrawal. Only in a quiet channel is the floor older, and the admission then
-includes the revocation number: `ID.STAMP.SIGNATURE`.
+could read what was published in between. A client that identifies no user could be anybody, so any removal from the
+channel voids its admission, but only after REAUTHORIZE_S. Until then, the bystanders of the removal resume.
+
+Revocation numbers (`stamp`) are log times in microseconds, so a floor usually shows that it is newer than a withdrawal.
+That fails in a quiet channel, and shortly after a withdrawal, because a process may deliver the events of another shard
+before it learns of the withdrawal. The admission then includes the revocation number: `ID.STAMP.SIGNATURE`.
 """
 
 from __future__ import annotations
@@ -28,9 +31,11 @@ from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 from msgspec import msgpack
 
 from riverbus import limits
+from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.pusher.ports import WebSessions
 from riverbus.core.pusher.session import PRIVATE, WebSession
 from riverbus.core.pusher.signatures import sign
+from riverbus.core.sessions.access_lease import EXPIRED_AFTER_S
 from riverbus.messages import ID_MIN, MessageId
 from riverbus.messages.pusher import USER_CHANNEL, App
 from riverbus.messages.revocations import EVERYTHING
@@ -78,7 +83,7 @@ def is_restricted(session: WebSession, name: str, grant: Grant | None) -> bool:
 
 def admit(session: WebSession, name: str, floor: MessageId) -> Admission:
     """Returns the admission of a client that is authorized now."""
-    stamp = _last_withdrawal(session, name)
+    stamp = _last_withdrawal(session.pusher, session.app.id, name)
     return Admission(floor, 0 if _is_after(floor, stamp) else stamp)
 
 
@@ -86,20 +91,43 @@ def floor_of(session: WebSession, name: str, admission: Admission | None) -> Mes
     """Returns the floor of an earlier admission, or None if there is none or it is void."""
     if admission is None:
         return None
-    stamp = _last_withdrawal(session, name)
-    return admission.floor if stamp <= admission.stamp or _is_after(admission.floor, stamp) else None
-
-
-def _last_withdrawal(session: WebSession, name: str) -> int:
-    table = session.backend.view.revocations
+    backend, app_id = session.backend, session.app.id
+    table = backend.view.revocations
     if not table.stamp:
+        return admission.floor
+    if session.users:
+        stamp = max([table.stamp_of(app_id, user, scope) for user in session.users for scope in (name, EVERYTHING)])
+    else:
+        stamp = table.settled_removal(app_id, name, backend.time_ms(USERS_SHARD))
+    return admission.floor if _is_newer(admission, stamp) else None
+
+
+def renewed(session: WebSession, name: str, known: Admissions) -> Admission | None:
+    """Returns a replacement for a valid admission that a removal from the channel could void later, or None."""
+    table = session.backend.view.revocations
+    if not table.stamp or (admission := known.get(digest_of(name))) is None:
+        return None
+    stamp, _ = table.last_withdrawal(session.app.id, name)
+    if _is_newer(admission, stamp) or floor_of(session, name, admission) is None:
+        return None
+    return admission._replace(stamp=stamp)
+
+
+def _last_withdrawal(pusher: WebSessions, app_id: str, name: str) -> int:
+    """Returns the last withdrawal that could concern a subscriber of the channel, and that has taken effect here."""
+    if not (followed := pusher.holders.followed_stamp):
         return 0
-    stamps = [table.stamp_of(session.app.id, user, scope) for user in session.users for scope in (name, EVERYTHING)]
-    return max(stamps, default=0)
+    table = pusher.registry.backend.view.revocations
+    return min(followed, max(table.last_withdrawal(app_id, name)[0], table.last_withdrawal(app_id, EVERYTHING)[0]))
+
+
+def _is_newer(admission: Admission, stamp: int) -> bool:
+    return stamp <= admission.stamp or _is_after(admission.floor, stamp)
 
 
 def _is_after(id_: MessageId, stamp: int) -> bool:
-    return 1000 * id_.ms > stamp
+    """True if every process knew of the withdrawal when it delivered the event, or else had lost its access lease."""
+    return 1000 * id_.ms > stamp + 1e6 * EXPIRED_AFTER_S
 
 
 # --- signed IDs -------------------------------------------------------------------------------------------------------
@@ -110,6 +138,8 @@ def id_writer(pusher: WebSessions, app_id: str, name: str) -> Callable[[MessageI
     app = pusher.by_id.get(app_id)
     if app is None or not is_protected(app, name):
         return str
+    if pusher.holders.followed_stamp:
+        return partial(_signed_id, app.secret, name, _last_withdrawal(pusher, app_id, name))
     return partial(_signed, app.secret, name)
 
 
@@ -117,8 +147,11 @@ def starting_id(session: WebSession, name: str, start: MessageId) -> str:
     """Returns the ID with which a client's subscription is confirmed."""
     if not is_protected(session.app, name):
         return str(start)
-    stamp = admit(session, name, start).stamp
-    return _signed(session.app.secret, name, f"{start}.{stamp}" if stamp else start)
+    return _signed_id(session.app.secret, name, _last_withdrawal(session.pusher, session.app.id, name), start)
+
+
+def _signed_id(secret: str, name: str, stamp: int, id_: MessageId) -> str:
+    return _signed(secret, name, f"{id_}.{stamp}" if stamp and not _is_after(id_, stamp) else id_)
 
 
 def read_signed_id(app: App, name: str, text: str) -> Admission | None:

@@ -22,6 +22,7 @@ _BY_CAUSE: dict[Cause, str | None] = {
         counters.WEB_ACCESS_ENDED,
     ),
     **dict.fromkeys((Cause.APP_KEY_UNKNOWN, Cause.APP_DISABLED, Cause.APP_CHANGED), counters.APP_CHANGED),
+    **dict.fromkeys((Cause.ORIGIN_NOT_ALLOWED, Cause.NATIVE_CLIENTS_OFF), counters.APP_CHANGED),
     Cause.TOKEN_EXPIRED: counters.TOKEN_EXPIRED,
     Cause.PING_UNANSWERED: counters.WEB_SILENT,
     Cause.NO_MAJORITY: counters.NODE_UNFIT,

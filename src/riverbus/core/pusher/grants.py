@@ -26,7 +26,6 @@ from riverbus.core.pusher import signed_urls
 from riverbus.messages import BusError, ErrorReply
 from riverbus.messages.pusher import App, Failure, Renew
 from riverbus.messages.refusals import Cause, Reason
-from riverbus.messages.revocations import EVERYTHING
 
 if TYPE_CHECKING:
     from riverbus.core.access.revocations import Revocations
@@ -54,7 +53,6 @@ def keep(session: WebSession, name: str, grant: Grant) -> None:
     Call it before the client gets the channel. What it has by a signature, or as another user, stays as it is. A
     request that still waits for history is replaced by a later one, and so is its grant.
     """
-    session.pusher.holders.apps_with_tokens.add(grant.app_id)
     held = session.grants.get(name)
     if not _has(session, name) or (held is not None and held.user == grant.user):
         session.grants[name] = grant
@@ -164,20 +162,12 @@ def is_removed(table: Revocations, grant: Grant | None, name: str) -> bool:
 
 
 def outdated_reason(table: Revocations, grant: Grant | None, name: str) -> Reason | None:
-    """Returns a reason if a token or signed URL names no user, and may predate a ban or a removal from this channel."""
+    """Returns a reason if a token or signed URL names no user, and may predate a removal from this channel."""
     if grant is None or grant.user is not None:
         return None
     if grant.claims.iat == signed_urls.UNDATED:
-        return Cause.SSE_ISSUED_MISSING() if signed_urls.rejects_undated(table, grant.app_id) else None
-    if not table.stamp:
-        return None
-    scopes = name, EVERYTHING
-    issued_s = int(grant.claims.iat) + (0 if grant.provider is None else grant.provider.rules.backdated_s)
-    rows = [(grant.app_id, issued_s)]
-    if grant.claims.exp - issued_s > limits.TOKEN_TTL_S_MAX:
-        rows.append(long_term(grant.app_id, issued_s))
-    is_older = any(second <= table.last_withdrawal(app_id, scope)[1] for app_id, second in rows for scope in scopes)
-    return Cause.AUTH_OUTDATED() if is_older else None
+        return Cause.SSE_ISSUED_MISSING() if signed_urls.rejects_undated(table, grant.app_id, name) else None
+    return Cause.AUTH_OUTDATED() if grant.predates_removal(table, name) else None
 
 
 def withdrawal_of(table: Revocations, grant: Grant, name: str) -> Reason | None:

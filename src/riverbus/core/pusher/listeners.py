@@ -25,7 +25,6 @@ from typing import Any, NamedTuple, TypeAlias
 import msgspec
 
 from riverbus import limits
-from riverbus.core.access.revocations import Revocations
 from riverbus.core.access.tokens import Grant, Tokens
 from riverbus.core.delivery.catch_up import CatchUp
 from riverbus.core.journal.journal import Key
@@ -34,6 +33,7 @@ from riverbus.core.ports.queries import AppliedTime
 from riverbus.core.pusher import admissions, grants, subscribing
 from riverbus.core.pusher.admissions import Admission, Admissions
 from riverbus.core.pusher.grants import url_token
+from riverbus.core.pusher.ports import WebSessions
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.user_connections import OUTDATED, removal_of
 from riverbus.messages import ID_MIN, SEQ_MAX, MessageId
@@ -66,7 +66,7 @@ class Admitted(NamedTuple):
     signed_id: str = ""  # the reader's last ID, if a stream of one private channel has issued it
 
     def needs_admissions(self) -> int:
-        """Returns how many channels the reader has by a token that does not include their history."""
+        """Returns how many channels the reader has by a credential that does not include their history."""
         return sum(grant is not None and not grant.may_read_history(name) for name, grant in self.grants.items())
 
 
@@ -91,12 +91,15 @@ def admit(tokens: Tokens, app: App, names: Sequence[str], given: Credentials, no
     return Admitted(allowed)
 
 
-def check_removals(table: Revocations, channels: Admitted) -> None:
+def check_removals(pusher: WebSessions, channels: Admitted) -> None:
     """Raises BadRequest if the reader's user was removed from all its channels. Otherwise it gets the others.
 
     It is also raised if a credential without a user must be replaced.
     """
+    table = pusher.registry.backend.view.revocations
     for name, grant in channels.grants.items():
+        if grant is not None:
+            pusher.holders.on_token(grant, name)
         if reason := grants.outdated_reason(table, grant, name):
             raise BadRequest(reason)
     names = list(channels.grants)
@@ -203,7 +206,7 @@ class WebListener(WebSession):
         self.want_turn()
 
     def _floor_of(self, name: str, grant: Grant | None, listed: Admissions, signed_id: str) -> MessageId | None:
-        """Returns a channel's `Join.floor`. A URL that the backend has signed includes the history."""
+        """Returns a channel's `Join.floor`."""
         if grant is None or not admissions.is_restricted(self, name, grant):
             return ID_MIN
         admission = listed.get(admissions.digest_of(name)) or admissions.read_signed_id(self.app, name, signed_id)

@@ -186,7 +186,7 @@ class Presence:
 
     def on_end(self, session: WebSession) -> None:
         for channel in list(session.member_of):
-            self.quit(session, channel, session.app.grace_s)
+            self.quit(session, channel, session.grace_s or session.app.grace_s)
 
     def on_writable(self, session: WebSession) -> None:
         """Sends the current lists to a client that missed changes while its backlog was full, as after a reconnect.

@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
 
 Handlers: TypeAlias = Mapping[type[Said], Callable[["WebSession", Any], None]]
+# Returns why an app's settings refuse the origin of one client's request, or None.
+OriginCheck: TypeAlias = Callable[[App], Failure | None]
 
 
 class WebEncoder(ReplyEncoder, Protocol):

@@ -104,6 +104,11 @@ class NamedSession(WebSession):
         self.admissions[digest_of(name)] = admission._replace(follows_gap=follows_gap)
         self._save_admissions(then)
 
+    def renew(self, name: str, admission: Admission, then: Callable[[], None]) -> None:
+        """Logs that an admission has outlasted a removal from the channel, and calls `then` afterward."""
+        self.admissions[digest_of(name)] = admission
+        self._save_admissions(then)
+
     def follows_gap(self, name: str) -> bool:
         """True if the client may have missed events from before its admission to the channel.
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from itertools import starmap
 from math import inf
 from typing import cast
 
@@ -71,7 +72,7 @@ from riverbus.messages.pusher import (
     failure_of,
 )
 from riverbus.messages.refusals import Cause, Reason
-from riverbus.messages.revocations import EVERYTHING, ONLY_TOKENS
+from riverbus.messages.revocations import ONLY_TOKENS, Revocation
 
 _POLL_S = 1.0
 _CUT_OFF = Failure(4200, Cause.NO_MAJORITY())  # the client may try another node at once
@@ -97,7 +98,7 @@ class PusherService:
         self.token_waits = TokenWaits(registry, self.tokens, self.provider_keys)
         self.holders = AccessHolders(registry)
         table = registry.backend.view.revocations
-        self._followed = table, table.stamp, table.changes
+        self._followed = table, table.changes
         registry.access_lease.users.append(self)
         self.debug = DebugLog(registry, origin, lambda app_id: self.by_id.get(app_id))
         self.hooks = Hooks(registry, self.catch_up, self.debug)
@@ -171,7 +172,7 @@ class PusherService:
             self._follow_apps()
 
     def _follow_apps(self) -> None:
-        """Updates the served apps, and disconnects the clients of those removed, disabled or with a new prefix."""
+        """Updates the served apps, and disconnects the clients that their new settings would not have admitted."""
         old = self.apps
         served = self.added.served(self.registry.backend.view.apps)
         changed = {app.key: app for app in served if old.get(app.key) != app}
@@ -204,6 +205,8 @@ class PusherService:
             session.app = app
             if not set(session.signers) <= set(app.secrets):
                 session.send_away(failure_of(Cause.APP_CHANGED()))
+            elif session.origin_refusal is not None and (refusal := session.origin_refusal(app)):
+                session.send_away(refusal)
             elif not grants.has_lapsed(session):
                 self._start_wanted(session, before)
 
@@ -387,15 +390,17 @@ class PusherService:
     def follow_withdrawals(self) -> None:
         """Acts on the new rows in the table of revocations. Call it before anything later is delivered."""
         table = self.registry.backend.view.revocations
-        (followed_table, stamp, changes), self._followed = self._followed, (table, table.stamp, table.changes)
-        if not (self.sessions or self._readers or self.presence.has_members):
-            return
-        for key in table.withdrawn_after(stamp):
+        (followed_table, changes), self._followed = self._followed, (table, table.changes)
+        has_clients = bool(self.sessions or self._readers or self.presence.has_members)
+        for key in table.withdrawn_after(self.holders.followed_stamp) if has_clients else ():
             self.withdraw(*key, table.stamp_of(*key))
+        self.holders.followed_stamp = table.stamp  # only now, because the IDs of the last events must not state it
+        if not has_clients:
+            return
         if table is followed_table:
-            for app_id, user, _, *withdrawal in table.since(changes):
-                if not withdrawal:
-                    self.withdraw(app_id, user, ONLY_TOKENS)
+            for row in starmap(Revocation, table.since(changes)):
+                if row.scope == ONLY_TOKENS:
+                    self.withdraw(row.app_id, row.user, ONLY_TOKENS)
         else:  # a snapshot does not say which rows are new
             for session in [session for session in self.sessions.values() if session.grants]:
                 grants.has_lapsed(session)
@@ -453,15 +458,6 @@ class PusherService:
         if member:
             self.presence.end_grace((channel, member))
 
-    def _on_dismiss(self, command: Dismiss) -> None:
-        if (app := self.app_of(command.user)) is None:
-            return
-        if app.terminate_revokes is False:
-            self.users.disconnect(command.user)
-        else:
-            user = command.user.removeprefix(app.prefix + USER_CHANNEL.encode())
-            self.withdraw(app.id, user.decode(errors="replace"), EVERYTHING)
-
     # --- applied writes (`WebClients`) --------------------------------------------------------------------------------
 
     def on_write(self, command: Command, outcome: object) -> None:
@@ -470,8 +466,8 @@ class PusherService:
             changes = cast("list[MemberChange]", outcome)
             self.presence.on_presence_update(command, changes)
             self.users.on_changes(changes)
-        elif isinstance(command, Dismiss):
-            self._on_dismiss(command)
+        elif isinstance(command, Dismiss):  # only nodes of 0.9 write it
+            self.users.disconnect(command.user)
         elif isinstance(command, RevokeTokens | WithdrawAccess):
             self.follow_withdrawals()
         elif isinstance(command, WebClientsLost):

@@ -22,7 +22,7 @@ from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import CLIENT_KILLED
 from riverbus.core.ports.interfaces import Output
 from riverbus.core.pusher.drop_reasons import drop_reason_of
-from riverbus.core.pusher.ports import AppTraffic, WebEncoder, WebSessions
+from riverbus.core.pusher.ports import AppTraffic, OriginCheck, WebEncoder, WebSessions
 from riverbus.core.pusher.shared_limits import NOTHING
 from riverbus.core.pusher.signatures import signer_of
 from riverbus.core.pusher.user_connections import OUTDATED, TERMINATED, removal_of
@@ -64,6 +64,7 @@ class WebSession(Subscriber):
         "checks_grants_at",
         "encoders",
         "ended_by",
+        "grace_s",
         "grants",
         "has_keepalives",
         "heard_at",
@@ -77,6 +78,7 @@ class WebSession(Subscriber):
         "member_of",
         "missed_counts",
         "missed_members",
+        "origin_refusal",
         "postponed",
         "pusher",
         "second",
@@ -117,7 +119,9 @@ class WebSession(Subscriber):
         self.grants: dict[str, Grant] = {}  # by the names of the channels that it has by a token (grants.py)
         self.checks_grants_at = 0.0  # when the next of them expires, if that is soon
         self.signers: tuple[str, ...] = ()  # the secrets of the Pusher signatures that it has presented
-        self.last_words: tuple[Failure, float] | None = None  # the arguments of `send_away`
+        self.last_words: Failure | None = None  # of `send_away`
+        self.grace_s: float | None = None  # how long its members outlast it, if not as long as its app says
+        self.origin_refusal: OriginCheck | None = None  # the socket's owner sets it
         # Subscriptions that wait for the disk, in order.
         self.joining: dict[bytes, tuple[Join, Callable[[Past], None]]] = {}
         self.is_joining = False  # a task works on them
@@ -306,8 +310,8 @@ class WebSession(Subscriber):
             self.pusher.expel(self, channel)
         self.fail(failure)
 
-    def send_away(self, failure: Failure, refused: str = "", close_at: float = 0.0) -> None:
-        """Stops all deliveries now, and closes the connection with an error, but not before `close_at`.
+    def send_away(self, failure: Failure, refused: str = "") -> None:
+        """Stops all deliveries now, and closes the connection with an error.
 
         Unlike `end_access`, this is for a client that may come back. It keeps its grace period in presence channels,
         and the position from which it resumes. The run queue ends the session, so many can be sent away in one turn.
@@ -315,7 +319,7 @@ class WebSession(Subscriber):
         if not self.is_closed and not self.is_cut_off:
             self.registry.fanout.spill()
             self._record(failure, refused)
-            self.last_words, self.is_cut_off = (failure, close_at), True
+            self.last_words, self.is_cut_off = failure, True
             self.need_catch_up()
             self.want_turn()
 
@@ -323,16 +327,11 @@ class WebSession(Subscriber):
         if self.last_words is None or self.is_closing:
             super().close_without_backlog()
             return
-        failure, close_at = self.last_words
         self.output.write(self.take_last())
         self.on_closed()
-
-        def close() -> None:
-            self.is_closing = True
-            self.output.write(self.encoder.fail(failure))
-            self.output.close()
-
-        close() if close_at <= self.backend.time() else self.backend.schedule(close_at, close)
+        self.is_closing = True
+        self.output.write(self.encoder.fail(self.last_words))
+        self.output.close()
 
     # --- for clients that resume by name (resuming.py) ----------------------------------------------------------------
 

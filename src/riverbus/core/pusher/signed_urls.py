@@ -1,22 +1,24 @@
-"""Verifies the signed URLs of event streams, and decides which of them a withdrawal of access has invalidated.
+"""Verifies the signed URLs of event streams, and decides which of them a removal from a channel has invalidated.
 
-A signed URL is treated like a token without a user, so a withdrawal invalidates all URLs for the channel that were
-signed earlier. That is exact for a URL that states its time of issue.
+A signed URL is treated like a token without a user and without `rights.history`. A removal therefore invalidates all
+URLs for its channel that were signed earlier. That is exact for a URL that states its time of issue.
 
-A URL without `issued` can never prove that it is newer than a withdrawal, because a backend produces the same bytes
-whether it signs a long-lived URL early or a short-lived URL late. An app's first ban or removal therefore writes a
-permanent row to the revocation table, which rejects all of the app's undated URLs (docs/decisions/0065).
+A URL without `issued` can never prove that it is newer than a removal, because a backend produces the same bytes
+whether it signs a long-lived URL early or a short-lived URL late. A channel's first removal therefore writes a
+permanent row to the revocation table, which rejects the undated URLs of that channel (docs/decisions/0065).
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from hashlib import blake2b
 from typing import TYPE_CHECKING
 
 from riverbus import limits
 from riverbus.commands import RevokeTokens
-from riverbus.core.access.revocations import Revocations, derived_id
+from riverbus.core.access.revocations import NEVER_S, Revocations, derived_id
 from riverbus.core.access.tokens import Grant
+from riverbus.core.model.levels import USER_BANS
 from riverbus.core.pusher.signatures import auth_refusal, signer_of
 from riverbus.messages.refusals import Cause, Reason
 from riverbus.messages.tokens import Claims, Rights
@@ -25,8 +27,9 @@ if TYPE_CHECKING:
     from riverbus.messages.pusher import App
 
 UNDATED = -1  # the `iat` of a URL without `issued`
-_LATEST_S = 2**53  # a time that never comes; later expiry times count as this one
-_ROWS = "~"  # marks the app id of the row that rejects undated URLs
+_ROWS = "~"  # marks the app id of the rows that reject undated URLs
+_ALL_CHANNELS = ""
+_CHANNELS_MAX = 1000  # permanent rows of one app. One more row then stands for all its channels
 
 
 def grant_of(app: App, name: str, query: Mapping[str, str], now_s: float) -> Grant | Reason:
@@ -35,21 +38,28 @@ def grant_of(app: App, name: str, query: Mapping[str, str], now_s: float) -> Gra
     rest = name if issued is None else f"{issued}:{name}"
     if (secret := signer_of(app, auth, f"sse:{expires}:{rest}")) is None:
         return auth_refusal(app, auth, f"sse:{expires or 'EXPIRES'}:{rest}")
-    if not expires.isdecimal() or (expires_s := min(int(expires[:20]), _LATEST_S)) <= now_s:
+    if not expires.isdecimal() or (expires_s := min(int(expires[:20]), NEVER_S)) <= now_s:
         return Cause.AUTH_EXPIRED()
     issued_s = UNDATED
     if issued is not None:
         issued_s = int(issued[:20]) if issued.isdecimal() else 0
         if issued_s > now_s + limits.TOKEN_AHEAD_S or expires_s - issued_s > limits.TOKEN_TTL_S_MAX:
             return Cause.SSE_ISSUED_INVALID(ahead=limits.TOKEN_AHEAD_S, most=limits.TOKEN_TTL_S_MAX)
-    return Grant(app.id, secret, Claims(issued_s, expires_s, rights=Rights(subscribe=(name,), history=(name,))))
+    return Grant(app.id, secret, Claims(issued_s, expires_s, rights=Rights(subscribe=(name,))))
 
 
-def row_against_undated(app_id: str) -> RevokeTokens:
-    """Returns the row that rejects an app's URLs without `issued`. The row never expires."""
-    return RevokeTokens(derived_id(_ROWS, app_id), "", _LATEST_S)
+def row_against_undated(table: Revocations, app_id: str, name: str, level: int) -> RevokeTokens:
+    """Returns the row that rejects a channel's URLs without `issued`. The row never expires."""
+    rows_id, digest = derived_id(_ROWS, app_id), _digest_of(name)
+    has_own_row = level >= USER_BANS and table.count_like(rows_id, digest) < _CHANNELS_MAX
+    return RevokeTokens(rows_id, digest if has_own_row else _ALL_CHANNELS, NEVER_S)
 
 
-def rejects_undated(table: Revocations, app_id: str) -> bool:
-    """True if the app has ever banned or removed a user."""
-    return table.refuses(derived_id(_ROWS, app_id), "", UNDATED)
+def rejects_undated(table: Revocations, app_id: str, name: str) -> bool:
+    """True if a user may ever have been removed from the channel."""
+    rows_id = derived_id(_ROWS, app_id)
+    return table.refuses(rows_id, _ALL_CHANNELS, UNDATED) or table.refuses(rows_id, _digest_of(name), UNDATED)
+
+
+def _digest_of(name: str) -> str:
+    return blake2b(name.encode(), digest_size=8).hexdigest()  # a name may be longer than a row's user

@@ -59,6 +59,8 @@ def join(presence: Presence, session: WebSession, wanted: Join) -> None:
     name = wanted.channel
     channel = session.app.prefix + name.encode()
     grant = grants.grant_of(session, wanted.auth) if name.startswith(PRIVATE) and is_token(wanted.auth) else None
+    if isinstance(grant, Grant):
+        session.pusher.holders.on_token(grant, name)
     if (refusal := _refusal(session, wanted, channel, grant)) is not None:
         refuse(session, name, refusal)
         return
@@ -249,10 +251,16 @@ def after_read_index(session: WebSession, channels: Iterable[bytes], then: Calla
 
 def _saves_admission(session: WebSession, wanted: Join, channel: bytes, checked: frozenset[Join]) -> bool:
     """Logs the admission of a client that resumes by name. True if its subscriptions continue after that write."""
-    if wanted.floor is not None or not isinstance(session, NamedSession) or _proven_floor(session, wanted) is not None:
+    if not isinstance(session, NamedSession):
         return False
-    admission = admissions.admit(session, wanted.channel, session.backend.history.end(channel))
-    session.admit(wanted.channel, admission, lambda: session.registry.reads.drive(_join_all(session, checked)))
+    if wanted.floor is None and _proven_floor(session, wanted) is None:
+        admission = admissions.admit(session, wanted.channel, session.backend.history.end(channel))
+        save = session.admit
+    elif (renewed := admissions.renewed(session, wanted.channel, session.admissions)) is not None:
+        admission, save = renewed, session.renew
+    else:
+        return False
+    save(wanted.channel, admission, lambda: session.registry.reads.drive(_join_all(session, checked)))
     return True
 
 

@@ -1,28 +1,31 @@
-"""Makes connections that have identified no user authorize again when access is withdrawn from any user.
+"""Makes a channel's subscribers that have identified no user authorize again when a user is removed from the channel.
 
-A plain Pusher signature, a token without `sub` and a signed URL do not say whom they were issued to, so any connection
-that has only such credentials might belong to the removed user. Each of them stops receiving events at once, and is
-closed with code 4200. Its client reconnects, and the backend decides again.
+A plain Pusher signature, a token without `sub` and a signed URL do not say whom they were issued to, so any subscriber
+that has only such credentials might be the removed user. Its connection is closed with code 4200 as soon as the removal
+arrives. The client reconnects, and the backend decides again. A ban never concerns these connections.
 
-To keep a series of bans from causing a reconnect storm, a process closes an app's connections in waves that are at
-least REAUTHORIZE_GAP_S apart. A connection that waits for the next wave receives nothing, and resumes afterward.
+A client needs some time without a removal to connect, fetch a signature and subscribe. A process therefore remembers
+the channels whose clients it has just sent away, and asks for a *gap* between their next removals. The requests wait
+for that gap before they write anything (withdrawals.py), so no process ever has to delay a removal that it knows.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Container, Iterable, Mapping
-from math import inf
 from typing import TYPE_CHECKING, Protocol, cast
 
 from riverbus import limits
+from riverbus.core.access.revocations import REAUTHORIZE_S
 from riverbus.messages.pusher import App, Failure, failure_of
 from riverbus.messages.refusals import Cause
-from riverbus.messages.revocations import EVERYTHING
 
 if TYPE_CHECKING:
+    from riverbus.core.access.tokens import Grant
     from riverbus.core.sessions.registry import Registry
 
+# Each gap is a multiple of the shorter ones, so that removals that wait for different gaps still arrive together.
+GAPS_S = limits.REAUTHORIZE_GAP_S, 2 * limits.REAUTHORIZE_GAP_S, 4 * limits.REAUTHORIZE_GAP_S
 _REAUTHORIZE = failure_of(Cause.AUTH_OUTDATED())
 
 
@@ -31,6 +34,8 @@ class UnidentifiedSession(Protocol):
 
     app: App
     access_stamp: int
+    began_at: float
+    grace_s: float | None
 
     @property
     def grants(self) -> Mapping[str, object]: ...
@@ -41,9 +46,7 @@ class UnidentifiedSession(Protocol):
     @property
     def is_starting(self) -> bool: ...
 
-    def private_names(self) -> list[str]: ...
-
-    def send_away(self, failure: Failure, refused: str = "", close_at: float = 0.0) -> None: ...
+    def send_away(self, failure: Failure) -> None: ...
 
 
 class UnidentifiedSessions:
@@ -55,7 +58,9 @@ class UnidentifiedSessions:
         self._sessions = defaultdict[str, dict[UnidentifiedSession, None]](dict)  # by app id
         # The sessions among them whose subscriptions may not have reached the fan-out yet.
         self._joining = defaultdict[str, dict[UnidentifiedSession, None]](dict)
-        self._wave_at: dict[str, float] = {}  # the app's last wave, or its next one
+        # By app id and channel: the gap that its clients need, and until when. The least recently noted is first.
+        self._gaps: dict[tuple[str, str], tuple[float, float]] = {}
+        self.apps_with_tokens: set[str] = set()  # their clients have presented signed URLs, or tokens without a user
 
     def add(self, session: UnidentifiedSession) -> None:
         self._sessions[session.app.id][session] = self._joining[session.app.id][session] = None
@@ -64,16 +69,13 @@ class UnidentifiedSessions:
         self._sessions[session.app.id].pop(session, None)
         self._joining[session.app.id].pop(session, None)
 
-    def withdraw(self, app_id: str, prefix: bytes, scope: str, stamp: float) -> None:
-        """Sends away the sessions from before `stamp` that have this channel, or with EVERYTHING any private one."""
-        if not self._sessions.get(app_id):
+    def remove_from(self, app: App, name: str, stamp: float) -> None:
+        """Sends away the sessions from before `stamp` that have this channel."""
+        if not self._sessions.get(app.id):
             return
-        for session in self._holding_any(app_id) if scope == EVERYTHING else self._holding(app_id, prefix, scope):
+        for session in self._holding(app.id, app.prefix, name):
             if session.access_stamp < stamp:
-                self.send_away(session)
-
-    def _holding_any(self, app_id: str) -> list[UnidentifiedSession]:
-        return [session for session in self._sessions[app_id] if session.grants or session.private_names()]
+                self._send_away(session, name, GAPS_S[0])
 
     def _holding(self, app_id: str, prefix: bytes, name: str) -> list[UnidentifiedSession]:
         """Finds a channel's sessions without visiting all of the app's, because removals may come by the thousand."""
@@ -85,13 +87,36 @@ class UnidentifiedSessions:
         starting = [each for each in joining if channel in each.joining or name in each.grants]
         return [each for each in subscribers if each in known] + starting
 
-    def send_away(self, session: UnidentifiedSession) -> None:
-        """Stops a session's events now, and closes its connection with the app's next wave."""
+    def turn_away(self, session: UnidentifiedSession, name: str) -> None:
+        """Sends away a session whose signature has arrived only after a removal from the channel.
+
+        Its next attempt may begin in the middle of a gap, so it asks for twice the time that this attempt took. An
+        older connection was merely idle, and its age says nothing about its backend.
+        """
+        took_s = self._backend.time() - session.began_at
+        self._send_away(session, name, next((gap_s for gap_s in GAPS_S if gap_s > 2 * took_s), GAPS_S[0]))
+
+    def _send_away(self, session: UnidentifiedSession, name: str, gap_s: float) -> None:
         self.discard(session)
-        now, app_id = self._backend.time(), session.app.id
-        wave_at = self._wave_at.get(app_id, -inf)
-        if wave_at < now:
-            wave_at = self._wave_at[app_id] = max(now, wave_at + limits.REAUTHORIZE_GAP_S)
-        if session.grants:  # a token that is issued within the second of the withdrawal would be rejected
-            wave_at = max(wave_at, now + 1 + limits.WITHDRAWAL_SKEW_S)
-        session.send_away(_REAUTHORIZE, close_at=wave_at)
+        self._ask_for_gap(session.app.id, name, gap_s)
+        session.grace_s = max(session.app.grace_s, REAUTHORIZE_S)  # webhooks must not report its channels as vacated
+        session.send_away(_REAUTHORIZE)
+
+    def on_token(self, grant: Grant, name: str) -> None:
+        """Notes that a client has presented a signed URL or a token without a user, whether or not it is outdated."""
+        self.apps_with_tokens.add(grant.app_id)
+        if grant.predates_removal(self._backend.view.revocations, name):
+            self._ask_for_gap(grant.app_id, name, GAPS_S[0])
+
+    def _ask_for_gap(self, app_id: str, name: str, gap_s: float) -> None:
+        now, gaps = self._backend.time(), self._gaps
+        while gaps and gaps[oldest := next(iter(gaps))][1] <= now:
+            del gaps[oldest]
+        if gap_s >= self.gap_of(app_id, name):
+            gaps.pop((app_id, name), None)
+            gaps[app_id, name] = gap_s, now + 2 * GAPS_S[-1]
+
+    def gap_of(self, app_id: str, name: str) -> float:
+        """Returns the seconds that this process's clients need between two removals from the channel, or 0."""
+        gap_s, until = self._gaps.get((app_id, name), (0.0, 0.0))
+        return gap_s if self._backend.time() < until else 0.0

@@ -12,7 +12,8 @@ as its connection, and each connection records the revocation number (`stamp`) t
 signature may predate a withdrawal, the client must reconnect. Asking for a new signature would not help, because the
 backend would produce the same bytes for the same socket.
 
-unidentified.py handles the connections that belong to no user.
+A ban concerns only the user's own connections. A removal also concerns the channel's subscribers that belong to no
+user (unidentified.py).
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from math import inf
 from typing import TYPE_CHECKING, Protocol
+from zlib import crc32
 
 import msgspec
 
@@ -40,6 +42,7 @@ if TYPE_CHECKING:
 TERMINATED = failure_of(Cause.USER_BANNED())
 OUTDATED = failure_of(Cause.ACCESS_CHANGED())
 UNKNOWN_USER = ""  # holds the live readers whose stream is also a private channel, and whose token names no user
+_SLOTS = 2**16  # of `_last_stamps`. Sharing one can cost a connection that is older than a day one reconnect
 _TOO_MANY_USERS = failure_of(Cause.USERS_TOO_MANY())
 
 
@@ -78,10 +81,18 @@ class AccessHolders:
         self._lease = registry.access_lease
         self.unidentified = UnidentifiedSessions(registry)
         self.readers: dict[StreamReader, None] = {}
-        self._last_stamps: dict[str, float] = {}  # by app id: the newest withdrawal, even if its row has expired
+        self._last_stamps: dict[int, float] = {}  # by `_slot`: the newest withdrawal, even if its row has expired
+        self.followed_stamp = self._backend.view.revocations.stamp  # all access up to this withdrawal has ended here
         # By app id and user. Most users have one connection, and a list takes a third of a dict's memory.
         self._holders = defaultdict[str, dict[str, list[AccessHolder]]](dict)
-        self.apps_with_tokens: set[str] = set()  # the ids of the apps whose tokens this process has accepted
+        self.apps_with_tokens: set[str] = set()  # the ids of the apps that have used tokens with a user here
+
+    def on_token(self, grant: Grant, name: str) -> None:
+        """Notes that a client has presented a token or a signed URL for this channel, so that withdrawals wait."""
+        if grant.claims.sub is None:
+            self.unidentified.on_token(grant, name)
+        else:
+            self.apps_with_tokens.add(grant.app_id)
 
     def add(self, app_id: str, user: str, holder: AccessHolder) -> None:
         self._holders[app_id].setdefault(user, []).append(holder)
@@ -94,13 +105,15 @@ class AccessHolders:
 
     def withdraw(self, app: App, user: str, scope: str, stamp: float = inf) -> None:
         """Takes a scope from the connections that began before `stamp`, and that are or may be this user's."""
-        of_app = self._holders[app.id]
-        for holder in [*of_app.get(user, ()), *of_app.get(UNKNOWN_USER, ())]:
-            if holder.access_stamp < stamp:
-                holder.withdraw(scope)
-        if scope != ONLY_TOKENS:
-            self._last_stamps[app.id] = min(stamp, self._backend.view.revocations.stamp)
-            self.unidentified.withdraw(app.id, app.prefix, scope, stamp)
+        of_app, is_removal = self._holders[app.id], scope not in (ONLY_TOKENS, EVERYTHING)
+        for owner in (user, UNKNOWN_USER) if is_removal else (user,):
+            for holder in list(of_app.get(owner, ())):
+                if holder.access_stamp < stamp:
+                    holder.withdraw(scope)
+            if scope != ONLY_TOKENS:
+                self._last_stamps[_slot(app.id, owner, scope)] = min(stamp, self._backend.view.revocations.stamp)
+        if is_removal:
+            self.unidentified.remove_from(app, scope, stamp)
 
     def admit(self, session: WebSession, scope: str, grant: Grant | None) -> bool:
         """Records that a valid token, or else a signature, grants a channel or with EVERYTHING a sign-in.
@@ -109,24 +122,25 @@ class AccessHolders:
         """
         if self._lease.has_lapsed_since(session.began_at):
             session.withhold_output()
-        if grant is None and self._has_outlived_rows(session):
+        if grant is None and self._has_outlived_rows(session, (scope, EVERYTHING)):
             session.send_away(OUTDATED)
             return False
         if not session.users:
-            table, app_id = self._backend.view.revocations, session.app.id
-            is_signed_earlier = grant is None and self._predates_a_withdrawal(session)
-            if is_signed_earlier and any(
-                table.last_withdrawal(app_id, each)[0] > session.access_stamp for each in (scope, EVERYTHING)
-            ):
-                self.unidentified.send_away(session)
-                return False
+            if grant is None and self._predates_a_withdrawal(session):
+                last_stamp, _ = self._backend.view.revocations.last_withdrawal(session.app.id, scope)
+                if last_stamp > session.access_stamp:
+                    self.unidentified.turn_away(session, scope)
+                    return False
             self.unidentified.add(session)
         return True
 
-    def _has_outlived_rows(self, session: WebSession) -> bool:
-        """True if the row of a withdrawal that happened during this connection may have expired."""
-        is_old = self._backend.time() - session.began_at > limits.TOKEN_TTL_S_MAX
-        return is_old and self._last_stamps.get(session.app.id, 0) > session.access_stamp
+    def _has_outlived_rows(self, session: WebSession, scopes: Iterable[str]) -> bool:
+        """True if the connection may have lost one of these scopes in a withdrawal whose row has expired."""
+        return self._backend.time() - session.began_at > limits.TOKEN_TTL_S_MAX and any(
+            self._last_stamps.get(_slot(session.app.id, user, scope), 0) > session.access_stamp
+            for scope in scopes
+            for user in session.users or (UNKNOWN_USER,)
+        )
 
     def identify(self, session: WebSession, user: str) -> bool:
         """Records that a connection is this user's. Returns False if that has ended it.
@@ -141,10 +155,9 @@ class AccessHolders:
         session.users += (user,)
         self.add(session.app.id, user, session)
         self.unidentified.discard(session)
-        is_unknown = self._has_outlived_rows(session)
-        if is_unknown or self._predates_a_withdrawal(session):
-            names = session.private_names()
-            if names and (is_unknown or self.is_outdated(session, (EVERYTHING, *names))):
+        if self._last_stamps and (names := session.private_names()):
+            scopes = EVERYTHING, *names
+            if self.is_outdated(session, scopes) or self._has_outlived_rows(session, scopes):
                 session.send_away(OUTDATED)
                 return False
         return True
@@ -162,6 +175,10 @@ class AccessHolders:
 
     def _predates_a_withdrawal(self, session: WebSession) -> bool:
         return session.access_stamp < self._backend.view.revocations.stamp
+
+
+def _slot(app_id: str, user: str, scope: str) -> int:
+    return crc32(f"{app_id}\n{user}\n{scope}".encode()) % _SLOTS
 
 
 def user_named_in(channel_data: str | None) -> str | None:

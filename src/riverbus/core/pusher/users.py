@@ -16,17 +16,13 @@ from functools import partial
 import msgspec
 
 from riverbus import limits
-from riverbus.commands import Dismiss
 from riverbus.core.access.tokens import is_token
-from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.presence import MemberChange
-from riverbus.core.ports.interfaces import Backend, Done
 from riverbus.core.ports.queries import PresenceMembers
 from riverbus.core.pusher import grants
 from riverbus.core.pusher.members import Presence, member_of
-from riverbus.core.pusher.ports import write
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.signatures import auth_refusal
 from riverbus.core.pusher.user_connections import OUTDATED, TERMINATED
@@ -78,6 +74,7 @@ class SignedIn:
                 grants.refuse(session, Cause.TOKEN_USER_MISSING(purpose="a sign-in"))
                 return
             grant = found
+            session.pusher.holders.on_token(grant, grants.SIGN_IN)
             user_data = msgspec.json.encode({"id": grant.user, "user_info": grant.claims.info}).decode()
         elif not session.accepts(said.auth, text := f"{session.socket_id}::user::{user_data}"):
             grants.refuse(session, auth_refusal(session.app, said.auth, text))
@@ -200,11 +197,6 @@ class SignedIn:
 def _send_events(session: WebSession, by_event: dict[str, list[str]]) -> None:
     if events := [{"name": name, "user_ids": users} for name, users in by_event.items() if users]:
         session.notify(WATCHLIST, {"events": events})
-
-
-def terminate(backend: Backend, app: App, user: str, done: Done = lambda error: None) -> None:
-    """Ends a user's connections without storing a row (withdrawals.py). `done` is called once that is in the log."""
-    write(backend, USERS_SHARD, Dismiss(channel_of(app, user)), done)
 
 
 def _refuse(session: WebSession, reason: Reason) -> None:

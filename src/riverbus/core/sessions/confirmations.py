@@ -38,9 +38,8 @@ if TYPE_CHECKING:
     from riverbus.core.ports.interfaces import Done
     from riverbus.core.sessions.gateways import Gateways
 
-# Release 0.8 asks for and answers these reports too.
 _IN_CLUSTER, _AT_NODE, _AT_GATEWAY = "withdrawal", "withdrawal at node", "withdrawal at gateway"
-_STOPPED = "lease given up"  # release 0.8 refuses this report, which is harmless
+_STOPPED = "lease given up"
 _STOP_WAIT_S = 0.3  # a silent peer delays the stop by this long
 
 
@@ -56,7 +55,9 @@ class Withdrawal(msgspec.Struct):
 class Findings(msgspec.Struct):
     """What the processes know about the credentials of a withdrawal's app."""
 
-    has_tokens: bool
+    has_tokens: bool  # tokens with a user
+    has_unidentified_tokens: bool = False  # signed URLs, or tokens without a user
+    gap_s: float = 0.0  # what clients need between two removals from the channel (core/pusher/unidentified.py)
 
 
 class _Confirmation(Findings, kw_only=True):
@@ -69,6 +70,8 @@ class _Confirmation(Findings, kw_only=True):
 
     def include(self, name: str, other: _Confirmation) -> None:
         self.has_tokens |= other.has_tokens
+        self.has_unidentified_tokens |= other.has_unidentified_tokens
+        self.gap_s = max(self.gap_s, other.gap_s)
         self.unconfirmed |= {f"{name}/{part}" if part else name: why for part, why in other.unconfirmed.items()}
         self.confirmed += other.confirmed
 
@@ -108,16 +111,24 @@ class Confirmations:
 
     def confirm_withdrawal(self, what: Withdrawal, done: Callable[[Findings], None]) -> None:
         """Like `confirm`, but also calls `on_withdrawal` in each process, and passes the combined findings on."""
-        question = cluster_query.encode(cluster_query.About(_IN_CLUSTER, dict(as_given(what))))
-        self._ask_node(question, partial(self._judge, self._backend.time(), done))
+        self._ask(what, partial(self._wait_for_leases, self._backend.time(), done))
 
-    def _judge(self, began_at: float, done: Callable[[Findings], None], raw: list[bytes]) -> None:
-        reports = cluster_query.decode_answers(raw, NodeReport)
-        report = reports[0] if reports else NodeReport(0, refusal=NO_ANSWER)
-        if report.refusal:
-            answer = _Confirmation(has_tokens=True, unconfirmed={"cluster": report.refusal})
-        else:
-            answer = msgspec.json.decode(report.json, type=_Confirmation)
+    def survey(self, what: Withdrawal, done: Callable[[Findings], None]) -> None:
+        """Passes on the findings of the processes that answer, before a withdrawal is written."""
+        self._ask(what, lambda answer: self._backend.schedule(self._backend.time(), partial(done, answer)))
+
+    def _ask(self, what: Withdrawal, done: Callable[[_Confirmation], object]) -> None:
+        def on_answers(raw: list[bytes]) -> None:
+            reports = cluster_query.decode_answers(raw, NodeReport)
+            report = reports[0] if reports else NodeReport(0, refusal=NO_ANSWER)
+            if report.refusal:
+                done(_Confirmation(has_tokens=True, unconfirmed={"cluster": report.refusal}))
+            else:
+                done(msgspec.json.decode(report.json, type=_Confirmation))
+
+        self._ask_node(cluster_query.encode(cluster_query.About(_IN_CLUSTER, dict(as_given(what)))), on_answers)
+
+    def _wait_for_leases(self, began_at: float, done: Callable[[Findings], None], answer: _Confirmation) -> None:
         now = self._backend.time()
         self._backend.schedule(min(now + _seconds_left(answer), began_at + EXPIRED_AFTER_S), partial(done, answer))
 
@@ -189,7 +200,7 @@ class Confirmations:
         error = yield from awaiting(self._node, self._access_lease.renew)
         findings = self.on_withdrawal(what)
         unconfirmed = {} if error is None else {"": "it could not catch up with the log"}
-        return _Confirmation(findings.has_tokens, unconfirmed=unconfirmed)
+        return _Confirmation(*msgspec.structs.astuple(findings), unconfirmed=unconfirmed)
 
 
 def _seconds_left(answer: _Confirmation) -> float:

@@ -3,9 +3,10 @@
 A correction must not shorten or extend a duration. For example, a lock that was set with PX 30000 still lasts for 30
 seconds. A deadline that a client gave as a time of day, such as that of EXPIREAT, stays at that time of day.
 
-The deadlines of keys and cursors, and the times in consumer groups and IDMP windows, are therefore moved here. Message
-IDs cannot change, so retention subtracts the jumps from the age of messages (channels/windows.py). The remaining
-tables store the steady time, and need no change.
+The deadlines of keys and cursors, and the times in consumer groups, IDMP windows and the receipts of outboxes, are
+therefore moved here. So are revocations, which were read from the wrong clocks. Message IDs cannot change, so retention
+subtracts the jumps from the age of messages (channels/windows.py). The remaining tables store the steady time, and need
+no change.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from riverbus import limits
 from riverbus.commands import StepClock
 from riverbus.commands.bounds import I64_MAX
 from riverbus.core.loop.steps import Steps, Task
+from riverbus.core.model.levels import USER_BANS
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.keys.key import NO_EXPIRY, Key, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -32,6 +34,13 @@ def step_clock(space: Keyspace, command: StepClock) -> Steps:
     if jump_ms:
         space.store.restore_gaps = space.store.restore_gaps.with_jump(after.last_ms, jump_ms)
         space.tables.cursors.postpone(jump_ms)
+    if space.level >= USER_BANS:
+        receipts, now_s = space.tables.receipts, (after.last_ms - after.ahead_ms) // 1000
+        for name, receipt in receipts.items():
+            receipts[name] = receipt._replace(reported_ms=receipt.reported_ms + jump_ms)
+        # Rounding up revives no token.
+        for _ in space.tables.revocations.follow_step(after.taken, -(-command.step_ms // 1000), now_s):
+            yield limits.ROW_WORK * limits.WORK_US
     space.store.clock, space.entry.time_ms = after, after.last_ms
     return 1
 

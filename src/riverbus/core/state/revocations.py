@@ -43,7 +43,7 @@ def _add_row(space: Keyspace, row: Revocation) -> Reply:
     if not has_room:
         table.refused += 1
         return ErrorReply(f"ERR the tokens of {len(table)} users were revoked within a day: {remedy}")
-    table.merge([row])
+    table.merge([row._replace(step=table.step)])
     return 1
 
 

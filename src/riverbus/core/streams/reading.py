@@ -25,6 +25,7 @@ from riverbus.core.model.shares import Shares
 from riverbus.core.ports.queries import ReadStream
 from riverbus.core.pusher import grants
 from riverbus.core.pusher.drop_reasons import drop_reason_of
+from riverbus.core.pusher.ports import OriginCheck
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.user_connections import TERMINATED, UNKNOWN_USER
@@ -57,6 +58,7 @@ class StreamRead(msgspec.Struct):
     tenant: Tenant | None = None  # the user whose share a live reader counts for
     page_bytes: int = 0  # if less than its kind of reader takes
     has_keepalives: bool = False  # its client wants to notice a silent node within seconds
+    origin_refusal: OriginCheck | None = None  # of a browser's live read
 
     @property
     def user(self) -> str:
@@ -230,7 +232,7 @@ class LiveReader(PageReader, BlockedRead):
             self.check_access()
 
     def check_access(self) -> bool:
-        """Ends the reader and returns False if its credential or its app is no longer valid."""
+        """Ends the reader and returns False if its credential, its origin or its app is no longer valid."""
         read = self.read
         app = self.service.pusher.apps.get(read.app.key)
         reason = None if read.grant is None else self._lapse(read.grant)
@@ -238,6 +240,8 @@ class LiveReader(PageReader, BlockedRead):
             reason = reason or Cause.APP_CHANGED()
         elif read.grant is None and not set(read.app.secrets) <= set(app.secrets):  # it may have sent that secret
             reason = Cause.APP_CHANGED()
+        elif read.origin_refusal is not None and (refusal := read.origin_refusal(app)):
+            reason = refusal.message
         if reason is not None:
             self.fail(BadRequest(reason))
         return reason is None

@@ -75,9 +75,11 @@ class StreamService:
         if channel is not None:
             if not (grant.may_subscribe(channel) and grant.may_read_history(channel)):
                 raise MissingRight(grant, "subscribe and rights.history")
+            self.pusher.holders.on_token(grant, channel)
             if reason := grants.withdrawal_of(self._backend.view.revocations, grant, channel):
                 raise BadRequest(reason)
-        self.pusher.holders.apps_with_tokens.add(app.id)
+        elif grant.claims.sub is not None:
+            self.pusher.holders.apps_with_tokens.add(app.id)
         return grant
 
     def cursor_after(self, given: int) -> int:

@@ -58,7 +58,7 @@ class WebConnection(ClientSocket):
         web_client: str,
         origin: str,
         deflater: Deflater | None,
-    ) -> None:
+    ) -> WebSession:
         """Opens a session for a WebSocket client, and greets it.
 
         `web_client` is the name by which the client wants to resume, or empty. `deflater` is None without compression.
@@ -74,6 +74,7 @@ class WebConnection(ClientSocket):
         self.session.greet(self._server.about if app.is_local else {})
         if name != web_client:
             self.session.fail(_NO_RESUME)
+        return self.session
 
     def listen(
         self,

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from fnmatch import fnmatchcase
-from functools import lru_cache
+from functools import lru_cache, partial
 from ipaddress import IPv4Address, IPv6Address
 from urllib.parse import urlsplit
 
+from riverbus.core.pusher.ports import OriginCheck
 from riverbus.messages.pusher import App, Failure, failure_of
 from riverbus.messages.refusals import Cause
 from riverbus.runtime.config.units import Address, Network, ip_address
 
 _LOCAL = ("localhost", "127.0.0.1", "::1")
 _DEFAULT_PORTS = {"http": ":80", "https": ":443"}
+_JUDGED = b"origin", b"host", b"sec-fetch-site"  # the headers that `refusal` reads
 
 
 def refusal(app: App, headers: Mapping[bytes, bytes]) -> Failure | None:
@@ -28,6 +30,17 @@ def refusal(app: App, headers: Mapping[bytes, bytes]) -> Failure | None:
     if not _is_native(headers):
         return failure_of(Cause.ORIGIN_NOT_ALLOWED(origin=origin or "(none)"))
     return None if app.has_native_clients else failure_of(Cause.NATIVE_CLIENTS_OFF())
+
+
+def check_of(headers: Mapping[bytes, bytes]) -> OriginCheck:
+    """Returns `refusal` for a lasting connection, which must pass it again when its app's settings change."""
+    return _shared_check(*map(headers.get, _JUDGED))
+
+
+@lru_cache(maxsize=256)  # the connections of one site share one object
+def _shared_check(*values: bytes | None) -> OriginCheck:
+    headers = {name: value for name, value in zip(_JUDGED, values, strict=True) if value is not None}
+    return partial(refusal, headers=headers)
 
 
 def _matches(origin: str, pattern: str) -> bool:

@@ -371,7 +371,8 @@ class PusherServer:
         else:
             name = path[-1] if path[-2:-1] == ["page"] else ""
             deflater = self._deflater if extension else None
-            connection.open(app, self._encoders[app_key], address, name, request.header(b"origin"), deflater)
+            session = connection.open(app, self._encoders[app_key], address, name, request.header(b"origin"), deflater)
+            session.origin_refusal = origins.check_of(request.headers)
         request.connection.detach()
         return None
 
@@ -403,7 +404,7 @@ class PusherServer:
             return None
         channels = listeners.admit(self.pusher.tokens, app, names, given, time.time())
         channels = channels._replace(signed_id=event_stream.signed_id_of(*ids))
-        listeners.check_removals(self.pusher.registry.backend.view.revocations, channels)
+        listeners.check_removals(self.pusher, channels)
         self._check_room(request, channels)
         _begin_stream(request, is_over=request.method == "HEAD")
         if not request.is_answered:
@@ -411,6 +412,7 @@ class PusherServer:
             encoder = event_stream.encoder_for(app, len(channels.grants), has_envelopes, id_writers)
             origin = request.header(b"origin")
             session = WebConnection(self, transport).listen(app, encoder, address, origin, channels, start, is_issued)
+            session.origin_refusal = origins.check_of(request.headers)
             if has_keepalives:
                 self.pusher.keepalives.add(session)
             request.connection.detach()

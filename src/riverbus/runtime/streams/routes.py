@@ -312,6 +312,10 @@ class StreamRoutes:
 
     def _admit(self, exchange: Exchange, read: StreamRead, is_new: bool = False) -> None:
         """Sets a live reader's tenant, or raises BadRequest if there is no room. It counts as a connection."""
+        if b"origin" in exchange.request.headers:
+            read.origin_refusal = origins.check_of(exchange.request.headers)
+            if refusal := read.origin_refusal(self._pusher.apps.get(read.app.key, read.app)):  # it may have changed
+                raise BadRequest(refusal.message)
         if read.user and read.app.stream_shares is not False:  # a token without a user may be that of a whole audience
             read.tenant = read.app.id, read.user
         if overload := overload_error(exchange, read.address):
