@@ -18,6 +18,7 @@ from riverbus.sim.world import Options, World
 from tests.core.long_work import long_entry
 from tests.core.pusher.browser import Browser
 from tests.core.pusher.test_grants import APP, OWN
+from tests.core.pusher.test_withdrawals import named
 from tests.sim.test_tokens import NO_DISK, QUIET
 
 
@@ -34,7 +35,7 @@ class Cluster:
         self.far = next(node for node in world.nodes if node.engine.leads(0) == is_far_the_leader)
         self.near = next(node for node in world.nodes if node is not self.far)
         self.page = Browser(self.far.input().pusher, APP)
-        self.page.subscribe(OWN)
+        self.page.say(named(self.page, OWN))
         world.clock.run_for(2.0)
 
     def ban(self) -> Outcome:
