@@ -12,9 +12,12 @@ from riverbus.messages import MessageId
 CHANNEL_ORDERS = ("name", "messages", "bytes", "rate", "subscribers")
 
 
-@command("bus.channels", Order.READ, cost_us=500)
+@command("bus.channels", Order.READ, acts_as=("pubsub|channels", "pubsub|numsub", "scan"), cost_us=500)
 class BusChannels(NamedTuple):
-    """Lists channels with messages or subscribers: the first by name, or those with the most of something."""
+    """Lists channels with messages or subscribers: the first by name, or those with the most of something.
+
+    The list includes streams, so it reveals the names of keys.
+    """
 
     pattern: bytes | None
     order: Annotated[str, CHANNEL_ORDERS]
@@ -25,6 +28,7 @@ class BusChannels(NamedTuple):
     "bus.erase",
     Order.WRITE,
     subjects=lambda it: Subjects(channels=it.channels),
+    acts_as=lambda it: ("xdel" if it.ids else "xtrim", "publish"),
     log=114,
     level=DATABASES_AND_SCRIPTS,
     frees_space=True,
@@ -38,12 +42,12 @@ class Erase(NamedTuple):
 
 @command("bus.app", Order.READ)
 class BusApp(NamedTuple):
-    """BUS.APP: the prefixes of an app's channels and streams."""
+    """BUS.APP: the prefixes of an app's channels and streams. Redis has no counterpart, and they are no secret."""
 
     id: bytes | None = None  # None: the app that has no prefix
     stream: bytes | None = None  # instead of an id: the app that serves a key of this name over HTTP
 
 
-@command("bus.erased", Order.READ)
+@command("bus.erased", Order.READ, acts_as=("info",))
 class BusErased(NamedTuple):
     """Asks for the number of nodes whose disks may still have erased messages."""

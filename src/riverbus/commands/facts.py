@@ -5,6 +5,9 @@
 
 `FACTS` has them by type. Much else follows from them: names in errors and counters (`name_of`), the keys of a
 transaction (`keys_of`), what an ACL judges (`subjects_of`), codes in the log (core/state/operations.py).
+
+A command or option that Redis lacks states what it does in Redis's terms, as `acts_as`, because the author of an ACL
+may not know of it. For example, `-publish` also denies BUS.PUBLISH, although `+@pubsub` includes both commands.
 """
 
 from __future__ import annotations
@@ -25,6 +28,7 @@ CommandType = TypeVar("CommandType", bound=type)
 ShardOf: TypeAlias = Callable[[bytes], int]
 
 EXISTS, READ, WRITE = 0, 1, 2  # access to a key, as in Redis' key specifications; EXISTS: any grant of the key will do
+SUBSCRIBING = "subscribe", "ssubscribe"  # a channel's history has the messages of both PUBLISH and SPUBLISH
 
 
 class Order(IntEnum):
@@ -72,6 +76,7 @@ class Facts:
     is_expanding: bool = False  # it may add far more than its arguments hold, so its transaction is rehearsed
     changes_elements: bool = False  # it writes to a collection, a bitmap or a HyperLogLog
     reach: Reach = Reach.STREAM
+    acts_as: tuple[str, ...] | Callable[[Any], tuple[str, ...]] = ()  # see `acts_as`
     needs_no_auth: bool = False
     is_for_subscribers: bool = False  # may be sent by a RESP2 connection that has subscriptions
     is_immediate: bool = False  # is not queued by MULTI
@@ -176,6 +181,15 @@ def is_plain(command: Command) -> bool:
     """True for a write of one name whose work and reply are small, whatever is stored. It is logged as it is."""
     test = FACTS[type(command)].is_plain
     return test if isinstance(test, bool) else test(command)
+
+
+def acts_as(command: Command) -> tuple[str, ...]:
+    """Returns the Redis commands whose permission an extension needs, in addition to its own.
+
+    For a read or a plain write, the result may depend only on the type and the name, because verdicts are cached.
+    """
+    names = FACTS[type(command)].acts_as
+    return names if isinstance(names, tuple) else names(command)
 
 
 def may_block(command: Command) -> bool:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from riverbus.commands.bounds import I64, Count, NackMode, Name, References
-from riverbus.commands.facts import READ, WRITE, Order, ShardOf, Subjects, stream_command
+from riverbus.commands.facts import READ, SUBSCRIBING, WRITE, Order, ShardOf, Subjects, stream_command
 from riverbus.features import DATABASES_AND_SCRIPTS, STREAMS_APART
 from riverbus.limits import ACK_CHUNKS_WITHOUT_IDS, READ_GROUP_NEW_MAX
 from riverbus.messages import MessageId
@@ -29,7 +29,15 @@ def _key_and_channel(it: ChannelGroupCreate) -> Subjects:
     return Subjects(((it.key, WRITE),), (it.key,))
 
 
-@stream_command("xgroup|create", Order.WRITE, subjects=_key_and_channel, log=206, level=STREAMS_APART, has_limit=True)
+@stream_command(
+    "xgroup|create",
+    Order.WRITE,
+    subjects=_key_and_channel,
+    acts_as=SUBSCRIBING,
+    log=206,
+    level=STREAMS_APART,
+    has_limit=True,
+)
 class ChannelGroupCreate(NamedTuple):
     """`XGroupCreate` with CHANNEL: the stream shares the channel's log, whatever the rule says."""
 
@@ -124,7 +132,14 @@ class XAck(NamedTuple):
 
 
 @stream_command(
-    "bus.ack", Order.WRITE, keys=WRITE, log=131, level=DATABASES_AND_SCRIPTS, frees_space=True, work=_work_of_ack
+    "bus.ack",
+    Order.WRITE,
+    keys=WRITE,
+    acts_as=("xack", "xtrim"),
+    log=131,
+    level=DATABASES_AND_SCRIPTS,
+    frees_space=True,
+    work=_work_of_ack,
 )
 class BusAck(NamedTuple):
     """BUS.ACK: acknowledges entries, and drops those that all groups are done with and the rule no longer keeps."""

@@ -75,7 +75,9 @@ class StreamDelete(NamedTuple):
     key: Name
 
 
-@stream_command("bus.close", Order.WRITE, keys=WRITE, log=19, level=HTTP_STREAMS, is_plain=True, frees_space=True)
+@stream_command(
+    "bus.close", Order.WRITE, keys=WRITE, acts_as=("xadd",), log=19, level=HTTP_STREAMS, is_plain=True, frees_space=True
+)
 class BusClose(NamedTuple):
     """BUS.CLOSE: closes a stream to further entries. Reply: 1, or 0 if the stream was closed already."""
 

@@ -6,6 +6,7 @@ The log stores OutboxPart and OutboxForget, so their fields follow the rules in 
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Annotated, NamedTuple
 
 from msgspec import Meta
@@ -19,6 +20,8 @@ from riverbus.messages import PUBLISH
 
 OutboxName = Annotated[bytes, Meta(max_length=RECEIPT_NAME_BYTES_MAX)]
 RefusedRows = tuple[str, list[I64]]  # an error's text, and the ids of the rows that have got it
+
+_relay_command = partial(command, acts_as=("publish",))
 
 
 class OutboxHeader(NamedTuple):
@@ -43,7 +46,9 @@ class OutboxRun(NamedTuple):
         return Publish(self.channel, PUBLISH, self.payloads)
 
 
-@command("bus.outbox|publish", Order.WRITE, subjects=lambda it: Subjects(channels=(it.header.outbox,)), cost_us=30)
+@_relay_command(
+    "bus.outbox|publish", Order.WRITE, subjects=lambda it: Subjects(channels=(it.header.outbox,)), cost_us=30
+)
 class OutboxPublish(NamedTuple):
     """BUS.OUTBOX PUBLISH. Its handler checks the rights to each channel, because a refused row holds up no other."""
 
@@ -51,11 +56,11 @@ class OutboxPublish(NamedTuple):
     runs: list[OutboxRun]
 
 
-@command("bus.outbox|list", Order.READ, cost_us=30)
+@_relay_command("bus.outbox|list", Order.READ, cost_us=30)
 class OutboxList(NamedTuple): ...
 
 
-@command("bus.outbox|problem", subjects=lambda it: Subjects(channels=(it.outbox,)), cost_us=30)
+@_relay_command("bus.outbox|problem", subjects=lambda it: Subjects(channels=(it.outbox,)), cost_us=30)
 class OutboxProblem(NamedTuple):
     """BUS.OUTBOX PROBLEM. An empty `problem` withdraws the previous one."""
 
@@ -66,7 +71,7 @@ class OutboxProblem(NamedTuple):
 # --- replicated -------------------------------------------------------------------------------------------------------
 
 
-@command(
+@_relay_command(
     "bus.outbox|publish",
     Order.WRITE,
     subjects=lambda it: Subjects(channels=(it.header.outbox, *[run.channel for run in it.runs])),
@@ -93,7 +98,7 @@ class OutboxOutcome(NamedTuple):
 BATCH_CONFLICTS, BATCH_IS_NEW, BATCH_IS_REPEAT = range(3)  # the verdicts, which the running hash covers
 
 
-@command(
+@_relay_command(
     "bus.outbox|forget",
     Order.WRITE,
     subjects=lambda it: Subjects(channels=(it.outbox,)),

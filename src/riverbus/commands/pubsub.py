@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Annotated, NamedTuple
 
 from riverbus.commands.bounds import NOT_EMPTY, Count, Name, Payloads, ReplyStyle, Value
-from riverbus.commands.facts import WRITE, Command, Order, Reach, Subjects, command, nothing
+from riverbus.commands.facts import SUBSCRIBING, WRITE, Command, Order, Reach, Subjects, command, nothing
 from riverbus.features import DATABASES_AND_SCRIPTS
 from riverbus.messages import XADD, Kind, MessageId
 
@@ -32,6 +32,10 @@ def _touched(it: Publish) -> Subjects:
     return Subjects(keys=((it.channel, WRITE),)) if it.kind == XADD else Subjects(channels=(it.channel,))
 
 
+def _publish_acts_as(it: Publish) -> tuple[str, ...]:
+    return ("publish",) if PUBLISH_NAMES[it.kind, it.style] == "bus.publish" else ()
+
+
 def _its_channel(it: PublishOnce | PublishRun | BusSubscribe) -> Subjects:
     return Subjects(channels=(it.channel,))
 
@@ -44,6 +48,7 @@ def _subscribed_to(it: Subscribe) -> Subjects:
     lambda it: PUBLISH_NAMES[it.kind, it.style],
     Order.WRITE,
     subjects=_touched,
+    acts_as=_publish_acts_as,
     log=50,
     reach=Reach.LOG,
     is_plain=True,
@@ -68,7 +73,7 @@ def count_of(command: Command) -> int:
     return len(command.payloads) if isinstance(command, Publish) else 1
 
 
-@command("bus.publish", Order.WRITE, subjects=_its_channel, log=40, is_plain=True)
+@command("bus.publish", Order.WRITE, subjects=_its_channel, acts_as=("publish",), log=40, is_plain=True)
 class PublishOnce(NamedTuple):
     """`BUS.PUBLISH channel message KEY idempotency_key`. Replies with the ID, for a duplicate that of the original."""
 
@@ -78,7 +83,14 @@ class PublishOnce(NamedTuple):
     idempotency_key: Value
 
 
-@command("bus.publishrun", Order.WRITE, subjects=_its_channel, log=42, is_plain=lambda it: len(it.payloads) < 64)
+@command(
+    "bus.publishrun",
+    Order.WRITE,
+    subjects=_its_channel,
+    acts_as=("publish",),
+    log=42,
+    is_plain=lambda it: len(it.payloads) < 64,
+)
 class PublishRun(NamedTuple):
     """`BUS.PUBLISHRUN channel producer sequence message [message ...]`: publishes messages numbered by their producer.
 
@@ -96,6 +108,7 @@ class PublishRun(NamedTuple):
     "bus.publishrun",
     Order.WRITE,
     subjects=lambda it: Subjects(channels=it.channels),
+    acts_as=("publish",),
     log=135,
     level=DATABASES_AND_SCRIPTS,
 )
@@ -122,7 +135,7 @@ class Unsubscribe(NamedTuple):
     names: tuple[bytes, ...]  # if empty, ends all subscriptions in `space`
 
 
-@command("bus.subscribe", Order.ALONE, subjects=_its_channel, is_for_subscribers=True, cost_us=30)
+@command("bus.subscribe", Order.ALONE, subjects=_its_channel, acts_as=SUBSCRIBING, is_for_subscribers=True, cost_us=30)
 class BusSubscribe(NamedTuple):
     """`BUS.SUBSCRIBE channel [SINCE id]`: delivers the messages after `since` and then live ones, with IDs and
     no gap.
@@ -132,7 +145,7 @@ class BusSubscribe(NamedTuple):
     since: MessageId | None
 
 
-@command("bus.unsubscribe", Order.ALONE, subjects=nothing, is_for_subscribers=True)
+@command("bus.unsubscribe", Order.ALONE, subjects=nothing, acts_as=("unsubscribe",), is_for_subscribers=True)
 class BusUnsubscribe(NamedTuple):
     channel: bytes
 

@@ -6,6 +6,7 @@ The log stores RuleChange, RuleSet, RuleDel, RulesCopy and MemoryShare, so their
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Annotated, Literal, NamedTuple, get_args
 
 from riverbus.commands.bounds import Count, Durability, Name, Pattern
@@ -18,8 +19,12 @@ _StorageClass = Literal["memory", "disk"]
 STREAM_MODES = get_args(_StreamMode)
 STORAGE_CLASSES = get_args(_StorageClass)
 
+# Rules are administration, because they decide the durability and the retention of other users' channels.
+_reading = partial(command, acts_as=("config|get",))
+_changing = partial(command, acts_as=("config|set",))
 
-@command("bus.rule|get", Order.READ)
+
+@_reading("bus.rule|get", Order.READ)
 class BusRuleGet(NamedTuple):
     """BUS.RULE GET: the rule that was commanded for this very pattern."""
 
@@ -27,11 +32,11 @@ class BusRuleGet(NamedTuple):
     app: bytes | None = None
 
 
-@command("bus.rule|list", Order.READ)
+@_reading("bus.rule|list", Order.READ)
 class BusRuleList(NamedTuple): ...
 
 
-@command(lambda it: name_of(it.rule), Order.WRITE)
+@_changing(lambda it: name_of(it.rule), Order.WRITE)
 class BusRuleOfApp(NamedTuple):
     """BUS.RULE SET or DEL with APP: the same command, with the app's prefix before its pattern."""
 
@@ -42,7 +47,7 @@ class BusRuleOfApp(NamedTuple):
 # --- replicated -------------------------------------------------------------------------------------------------------
 
 
-@command("bus.rule|set", Order.WRITE, log=89, level=PARTIAL_RULES, frees_space=True)
+@_changing("bus.rule|set", Order.WRITE, log=89, level=PARTIAL_RULES, frees_space=True)
 class RuleChange(NamedTuple):
     """BUS.RULE SET, on shard 0. A field that is None keeps its value (model/rule_changes.py). Reply: Status OK."""
 
@@ -57,7 +62,7 @@ class RuleChange(NamedTuple):
     storage: _StorageClass | None = None
 
 
-@command("bus.rule|set", Order.WRITE, log=90, frees_space=True)
+@_changing("bus.rule|set", Order.WRITE, log=90, frees_space=True)
 class RuleSet(NamedTuple):
     """Replaces a whole rule, as BUS.RULE SET did below PARTIAL_RULES. None: as in [history], or the default."""
 
@@ -70,7 +75,7 @@ class RuleSet(NamedTuple):
     payload: Count | None = None
 
 
-@command("bus.rule|set", Order.WRITE, log=205, level=STREAMS_APART, frees_space=True)
+@_changing("bus.rule|set", Order.WRITE, log=205, level=STREAMS_APART, frees_space=True)
 class RuleSetStreams(NamedTuple):
     """BUS.RULE SET with STREAMS. Another field in `RuleSet` would change the bytes of every rule."""
 
@@ -78,7 +83,7 @@ class RuleSetStreams(NamedTuple):
     streams: Annotated[str, STREAM_MODES]
 
 
-@command("bus.rule|set", Order.WRITE, log=209, level=ON_DISK, frees_space=True)
+@_changing("bus.rule|set", Order.WRITE, log=209, level=ON_DISK, frees_space=True)
 class RuleSetStorage(NamedTuple):
     """BUS.RULE SET with STORAGE. `streams` is empty if that option was not given."""
 
@@ -87,7 +92,7 @@ class RuleSetStorage(NamedTuple):
     storage: Annotated[str, STORAGE_CLASSES]
 
 
-@command("bus.rule|del", Order.WRITE, log=91, frees_space=True)
+@_changing("bus.rule|del", Order.WRITE, log=91, frees_space=True)
 class RuleDel(NamedTuple):
     """BUS.RULE DEL, on shard 0. Reply: 1, or 0 if there was no rule with this pattern."""
 

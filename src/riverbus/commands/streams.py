@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final, Literal, NamedTuple
 
 from riverbus.commands.bounds import Count, Name, References, Value
-from riverbus.commands.facts import EXISTS, READ, WRITE, Order, Reach, Subjects, command, stream_command
+from riverbus.commands.facts import EXISTS, READ, SUBSCRIBING, WRITE, Order, Reach, Subjects, command, stream_command
 from riverbus.features import DATABASES_AND_SCRIPTS
 from riverbus.messages import MessageId, Reply
 
@@ -132,7 +132,13 @@ class XLen(NamedTuple):
     channel: Name
 
 
-@command(lambda it: "xrevrange" if it.reverse else "xrange", Order.READ, subjects=_its_channel, reach=Reach.HISTORY)
+@command(
+    lambda it: "xrevrange" if it.reverse else "xrange",
+    Order.READ,
+    subjects=_its_channel,
+    acts_as=SUBSCRIBING,
+    reach=Reach.HISTORY,
+)
 class ChannelRange(NamedTuple):
     """`XRange` with CHANNEL: it reads the channel's history, whatever key has that name."""
 
@@ -143,14 +149,14 @@ class ChannelRange(NamedTuple):
     reverse: bool
 
 
-@command("bus.len", Order.READ, subjects=_its_channel)
+@command("bus.len", Order.READ, subjects=_its_channel, acts_as=("xlen", *SUBSCRIBING))
 class BusLen(NamedTuple):
     """XLEN of a channel's history, whatever key has that name."""
 
     channel: Name
 
 
-@stream_command("bus.read", Order.READ, keys=READ)
+@stream_command("bus.read", Order.READ, keys=READ, acts_as=("xread",))
 class BusRead(NamedTuple):
     """Reads a stream as a GET over HTTP does: with its end, and with an error for a gap."""
 

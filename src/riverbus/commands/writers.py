@@ -114,7 +114,13 @@ class LeaseRenew(NamedTuple):
     lease: _Text
 
 
-@stream_command("bus.take", Order.WRITE, keys=WRITE)
+def _take_acts_as(it: BusTake) -> tuple[str, ...]:
+    """A writer's stream always expires. A restart removes all entries and groups, and a repeated step some entries."""
+    removing = ("xtrim", "xgroup|destroy") if it.again == "restart" else ("xdel",) if it.from_step else ()
+    return "xadd", "expire", *removing
+
+
+@stream_command("bus.take", Order.WRITE, keys=WRITE, acts_as=_take_acts_as)
 class BusTake(NamedTuple):
     key: Name
     writer: bytes
@@ -124,14 +130,14 @@ class BusTake(NamedTuple):
     from_step: bytes = b""
 
 
-@stream_command("bus.step", Order.WRITE, keys=WRITE)
+@stream_command("bus.step", Order.WRITE, keys=WRITE, acts_as=("xadd",))
 class BusStep(NamedTuple):
     key: Name
     producer: StreamProducer
     name: bytes
 
 
-@stream_command(order=Order.WRITE, keys=WRITE)
+@stream_command(order=Order.WRITE, keys=WRITE, acts_as=("xadd",))
 class BusAppend(NamedTuple):
     """BUS.APPEND, and with an `end` BUS.END."""
 
@@ -142,7 +148,7 @@ class BusAppend(NamedTuple):
     command: str = "bus.append"
 
 
-@stream_command("bus.lease", Order.ALONE, keys=WRITE)
+@stream_command("bus.lease", Order.ALONE, keys=WRITE, acts_as=("xadd",))
 class BusLease(NamedTuple):
     """BUS.LEASE. The key only chooses the shard, and shows the client's right to write streams."""
 

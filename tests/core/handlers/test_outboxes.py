@@ -177,7 +177,7 @@ def test_channels_on_disk_are_fetched_before_a_batch_needs_them():
 def test_a_user_of_one_app_reaches_only_its_channels_and_receipts(node, client):
     ask(client, batch(1, outbox="2:shop"))
     ask(client, "XADD 1:shop * f v")
-    user, heard = user_with(node, "&1:* +@pubsub"), listening(node)
+    user, heard = user_with(node, "&1:* +@pubsub +xadd"), listening(node)
     refused = [2, b"NOPERM No permissions to access a channel", 3, b"NOPERM No permissions to access a key"]
     assert ask(user, batch(1, "1 1:a x 2 2:a y 3 1:shop z", outbox="1:shop")) == [1, 1, refused]
     for line in (batch(2, "4 1:a x", outbox="2:shop"), "BUS.OUTBOX FORGET 2:shop", "BUS.OUTBOX PROBLEM 2:shop x"):

@@ -4,21 +4,25 @@ The rules are compiled for the commands that this node supports. A user with unr
 so nothing is checked.
 
 A command is allowed if a single ACL selector permits all of it: the command's name, the required access to every key,
-and every channel. A pattern subscription is allowed only if the selector grants that exact pattern, or all channels.
+and every channel. An extension also needs the Redis commands that it acts as, for example PUBLISH for BUS.PUBLISH.
+A pattern subscription is allowed only if the selector grants that exact pattern, or all channels.
 The keys and channels come from the command's metadata (commands/facts.py), so commands in transactions and blocking
 commands are checked in the same way as all others.
 
 A stream can share its log with the channel of the same name, so the permissions also depend on what is stored:
 
-- A write to a channel that modifies such a stream needs write permission for the key too (`_with_streams`).
+- A write to a channel that modifies such a stream needs write permission for the key too, and a publish needs XADD
+  (`_judge_with_streams`).
 - A command on a key whose log holds published messages needs the channel too, and a read of a channel whose log holds
   stream entries needs the key too. `stored_denial` decides this for every command, from the command's `Facts.reach`.
   For example, a user with `~* resetchannels` may use the stream `jobs`, but not a consumer group that reads a channel.
+  A command that can return those published messages also needs SUBSCRIBE and SSUBSCRIBE.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import NamedTuple
 
 from riverbus import commands
@@ -28,12 +32,14 @@ from riverbus.commands import (
     FACTS,
     PUBLISH_NAMES,
     READ,
+    SUBSCRIBING,
     WRITE,
     Command,
     Order,
     Publish,
     Reach,
     Subjects,
+    acts_as,
     is_plain,
     keys_of,
     name_in_database,
@@ -53,6 +59,8 @@ _RANK = {COMMAND: 0, KEY: 1, CHANNEL: 2}
 _VERDICT_COST = 250  # the bytes of an entry of `Verdicts`, without its name
 _READ = Order.READ  # an enum lookup takes as long as a call
 _NO_REACH, _HISTORY = Reach.NONE, Reach.HISTORY
+_CHANNEL_FIRST = ("publish", "subscribe")  # `+publish|news` also covers the extensions that name the channel `news`
+_PUBLISHES = (Publish, commands.PublishOnce, commands.PublishRun, commands.PublishRuns, commands.OutboxPart)
 
 Categories = Mapping[str, frozenset[str]]  # of each command, by its full name: "client|list" -> {"admin", ...}
 IsStream = Callable[[bytes, bool], bool]  # `History.is_stream`
@@ -105,17 +113,24 @@ class _Grants:
     def __init__(self, selector: Selector, categories: Categories) -> None:
         self._commands = allowed_commands(selector, categories)
         self._first_arguments = _first_arguments(selector, categories)
-        self._key_first = {name for name in self._first_arguments if KEY_FIRST in categories[name]}
+        self._key_first = {
+            name for name in self._first_arguments if KEY_FIRST in categories[name] or name in _CHANNEL_FIRST
+        }
         self._all_keys = selector.is_allkeys
         self._keys = GlobIndex(selector.keys.items())
         self._all_channels = selector.is_allchannels
         self._channels = GlobIndex((pattern, None) for pattern in selector.channels)
         self._literals = frozenset(selector.channels)
 
-    def denial(self, name: str, command: Command, subjects: Subjects) -> Denial | None:
-        """Returns the first thing that this selector forbids in a command: its name, a key or a channel. Or None."""
-        if name not in self._commands and name not in ALWAYS and not self._has_first_argument(name, command):
-            return Denial(COMMAND, name.encode())
+    @property
+    def hears_all(self) -> bool:
+        return self._all_channels and self._commands.issuperset(SUBSCRIBING)
+
+    def denial(self, names: Sequence[str], command: Command, subjects: Subjects) -> Denial | None:
+        """Returns the first thing that this selector forbids: one of the command names, a key or a channel. Or None."""
+        for name in names:
+            if name not in self._commands and name not in ALWAYS and not self._has_first_argument(name, command):
+                return Denial(COMMAND, name.encode())
         if not self._all_keys:
             for key, access in subjects.keys:
                 if not self.has_key(key, access):
@@ -173,7 +188,7 @@ class Rights:
         self._is_stream = is_stream
         self.user = user.name
         self._grants = [_Grants(each, categories) for each in (user.root, *user.selectors)]
-        self._hears_all = all(each.is_allchannels for each in (user.root, *user.selectors))
+        self._hears_all = all(each.hears_all for each in self._grants)
         self._verdicts = verdicts
         self.may_transact = self.denial(commands.Multi()) is None and self.denial(commands.Exec()) is None
 
@@ -196,7 +211,7 @@ class Rights:
             return of_stream if self._is_stream(names[0], True) else of_channel
         subjects = facts.subjects_of(command)
         if subjects.channels and facts.order is Order.WRITE:
-            subjects = _with_streams(subjects, lambda channel: self._changes_key(command, channel))
+            return self._judge_with_streams(name, command, subjects, partial(self._changes_key, command))
         return self._judge(name, command, subjects)
 
     def names_in_doubt(self, command: Command) -> Sequence[bytes]:
@@ -230,12 +245,13 @@ class Rights:
         facts, name = FACTS[type(command)], name_of(command)
         subjects = facts.subjects_of(command)
         if facts.reach is _HISTORY:
-            both = subjects._replace(keys=tuple([(each, READ) for each in names]))
-        elif any(access != EXISTS for _, access in subjects.keys):
-            both = subjects._replace(channels=(*subjects.channels, *map(name_in_database, names)))
-        else:
+            return self._judge(name, command, subjects._replace(keys=tuple([(each, READ) for each in names])))
+        if all(access == EXISTS for _, access in subjects.keys):
             return None
-        return self._judge(name, command, both)
+        channels = tuple(map(name_in_database, names))
+        is_read = any(access & READ for key, access in subjects.keys if key in channels)
+        both = subjects._replace(channels=(*subjects.channels, *channels))
+        return self._judge(name, command, both, SUBSCRIBING if is_read else ())
 
     def _changes_key(self, command: Command, channel: bytes) -> bool:
         """True if this write to a channel also changes a stream of that name."""
@@ -259,28 +275,36 @@ class Rights:
         of_channel = self._judge(name, command, subjects)
         if of_channel or not subjects.channels or facts.order is not Order.WRITE:
             return of_channel, of_channel
-        return of_channel, self._judge(name, command, _with_streams(subjects, lambda _: True))
+        return of_channel, self._judge_with_streams(name, command, subjects, lambda _: True)
 
     def may_hear(self, space: str, name: bytes) -> bool:
         """True if the user may stay subscribed to `name`. `space` is "channel", "pattern", "shard" or "bus"."""
         return any(each.may_hear(space, name) for each in self._grants)
 
-    def _judge(self, name: str, command: Command, subjects: Subjects) -> Denial | None:
-        """Returns None if a selector allows the command, or else the denial of the one that came nearest."""
+    def _judge_with_streams(
+        self, name: str, command: Command, subjects: Subjects, is_key: Callable[[bytes], bool]
+    ) -> Denial | None:
+        """Returns the verdict on a write to channels, if each channel that passes `is_key` is also a written key."""
+        written = [(channel, WRITE) for channel in subjects.channels if is_key(channel)]
+        if not written:
+            return self._judge(name, command, subjects)
+        both = subjects._replace(keys=(*subjects.keys, *written))
+        return self._judge(name, command, both, ("xadd",) if type(command) in _PUBLISHES else ())
+
+    def _judge(self, name: str, command: Command, subjects: Subjects, also: Sequence[str] = ()) -> Denial | None:
+        """Returns None if a selector allows the command, or else the denial of the one that came nearest.
+
+        `also` names the Redis commands that the command acts as because of what is stored.
+        """
+        names = (name, *acts_as(command), *also) if also or FACTS[type(command)].acts_as else (name,)
         nearest: Denial | None = None
         for grants in self._grants:
-            denial = grants.denial(name, command, subjects)
+            denial = grants.denial(names, command, subjects)
             if denial is None:
                 return None
             if nearest is None or _RANK[denial.reason] >= _RANK[nearest.reason]:
                 nearest = denial
         return nearest
-
-
-def _with_streams(subjects: Subjects, is_key: Callable[[bytes], bool]) -> Subjects:
-    """Returns a command's keys and channels, with each channel that passes `is_key` also listed as a written key."""
-    written = [(channel, WRITE) for channel in subjects.channels if is_key(channel)]
-    return subjects._replace(keys=(*subjects.keys, *written)) if written else subjects
 
 
 def rights_of(

@@ -33,7 +33,7 @@ from riverbus.commands import (
     OutboxRun,
     Publish,
 )
-from riverbus.core.access.rights import COMMAND, Denial
+from riverbus.core.access.rights import Denial
 from riverbus.core.handlers.parts import together
 from riverbus.core.handlers.reads import read_shards
 from riverbus.core.local.state import keyspace_of
@@ -52,8 +52,6 @@ def publish(session: Session, command: OutboxPublish) -> Reply:
     denials = _denials(session, command.runs)
     for denial in denials.values():
         session.on_denied(denial, "toplevel")
-        if denial.reason == COMMAND:  # no row is at fault, so they all wait until the user may publish
-            return denial.reply(session.user)
 
     parts = {shard: OutboxPart(command.header, [], []) for shard in backend.view.shards}
     ephemeral: dict[int, list[Publish]] = {shard: [] for shard in parts}
