@@ -51,8 +51,8 @@ x-edge: &edge
   volumes: ["edges:/edges:ro"]
 
 services:
-  # Writes what the nodes have in common: the secrets of the cluster and of the app, made once, and the clients'
-  # password. Docker can't hand secrets of the environment to a container whose root is read-only.
+  # Writes what the nodes have in common: the cluster's secret and the app's key and secret, made once, and the
+  # clients' password. Docker can't hand secrets of the environment to a container whose root is read-only.
   settings:
     <<: *container
     network_mode: none
@@ -63,12 +63,22 @@ services:
       - |
         umask 077
         cd /data
+        if ! test -s app-key; then
+          if test -s app-secret; then # the clients of an existing app know its key and prefix
+            prefix=1: key=app-key
+          else
+            prefix=1@riverbus: key=$$(od -An -N10 -tx1 /dev/urandom | tr -d ' \n')
+          fi
+          printf %s "$$prefix" > app-prefix
+          printf %s "$$key" > app-key
+        fi
         for file in secret app-secret; do
           test -s $$file || od -An -N32 -tx1 /dev/urandom | tr -d ' \n' > $$file
         done
         hash=$$(printf '%s\n' "$$PASSWORD" | riverbus config password)
         printf '[[user]]\nname = "default"\npassword = "%s"\n' "$$hash" > riverbus.toml
-        printf '[[app]]\nid = "1"\nkey = "app-key"\nsecret = "%s"\n' "$$(cat app-secret)" >> riverbus.toml
+        printf '[[app]]\nid = "1"\nkey = "%s"\nsecret = "%s"\n' "$$(cat app-key)" "$$(cat app-secret)" >> riverbus.toml
+        printf 'prefix = "%s"\n' "$$(cat app-prefix)" >> riverbus.toml
         printf 'client_events = false\nopen_history = []\n' >> riverbus.toml
     healthcheck: {disable: true}
     volumes: ["settings:/data"]

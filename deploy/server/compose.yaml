@@ -26,7 +26,7 @@ x-environment: &environment
   RIVERBUS_ADMIN_TOKEN: ${RIVERBUS_ADMIN_TOKEN:?run ./configure DOMAIN}
   RIVERBUS_ADMIN_OPERATOR_TOKEN: ${RIVERBUS_ADMIN_OPERATOR_TOKEN:?run ./configure DOMAIN}
   RIVERBUS_APP_ID: ${RIVERBUS_APP_ID:-1}
-  RIVERBUS_APP_KEY: ${RIVERBUS_APP_KEY:-app-key}
+  RIVERBUS_APP_KEY: ${RIVERBUS_APP_KEY:-app-key} # ./configure writes a random key, but an older .env has none
   RIVERBUS_APP_SECRET: ${RIVERBUS_APP_SECRET:?run ./configure DOMAIN}
   RIVERBUS_BACKUP_TO: ${RIVERBUS_BACKUP_TO-/backups}
   RIVERBUS_HTTP_DRAIN_DELAY: ${RIVERBUS_HTTP_DRAIN_DELAY:-1500ms} # three of Caddy's checks

@@ -64,7 +64,7 @@ def started(tmp_path_factory):
     with processes.dev(home / DEV_DATA_DEFAULT, "--revive=600", f"--config={config}") as cluster:
         with chdir(home):
             assert running_dev().url == cluster.url
-            said = run("app", "add", "id=7", "key=shop", f"secret={SECRET}", "stream_prefix=7:[s]")
+            said = run("app", "add", "id=7", "key=shop", f"secret={SECRET}", "prefix=7:", "stream_prefix=7:[s]")
             assert said.endswith("/streams/shop\n")
             run("app", "add", "id=8")
             run("pub", "mistake", "oops")

@@ -251,6 +251,17 @@ def test_an_edges_certificate_can_not_dial_a_peer_port():
     assert list(usages) == [x509.ExtendedKeyUsageOID.SERVER_AUTH]
 
 
+def test_a_new_app_has_a_random_key_and_a_prefix_of_its_own_and_an_existing_app_keeps_both():
+    init("a")
+    [new] = config_of(1).app
+    assert (len(new.key), new.app().prefix) == (32, b"1@riverbus:")
+    file = CLUSTER / "node-1/riverbus.toml"
+    file.write_text(re.sub("prefix = .*\n", "", file.read_text()))  # as release 0.9 wrote it
+    init("--renew")
+    init("--add", "b")
+    assert {(app.key, app.app().prefix) for node in (1, 2) for app in config_of(node).app} == {(new.key, b"1:")}
+
+
 def test_a_cluster_keeps_the_credentials_and_settings_of_variables(monkeypatch):
     assert "RIVERBUS_APP_SECRET" in init("--from-env", "10.0.0.1", code=2)
     secrets = ("PASSWORD", "ADMIN_TOKEN", "ADMIN_OPERATOR_TOKEN", "APP_SECRET", "APP_OLD_SECRET")

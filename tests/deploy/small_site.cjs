@@ -10,7 +10,7 @@ const PAGES_MAX = 200;
 // Prints "ready" when each node has a page. After the message "end", prints the pages' messages and connections.
 async function pages(code) {
   const { resumable } = await import("../../src/riverbus/js/resume.js");
-  const run = new Function("Pusher", "resumable", "show", `${code}; return pusher;`);
+  const run = new Function("Pusher", "resumable", "show", `${code.replace("KEY", process.env.RIVERBUS_APP_KEY)}; return pusher;`);
   const all = [];
   const nodes = new Set(); // by the first half of the socket ids
   while (nodes.size < NODES) {
@@ -31,7 +31,7 @@ async function pages(code) {
 
 // Prints the first message in the history of a channel.
 async function first(channel) {
-  const stream = http2.connect("https://localhost").request({ ":path": `/sse/app-key/${channel}?since=-1000` });
+  const stream = http2.connect("https://localhost").request({ ":path": `/sse/${process.env.RIVERBUS_APP_KEY}/${channel}?since=-1000` });
   let text = "";
   stream.on("data", (chunk) => {
     text += chunk;

@@ -14,6 +14,7 @@ import kubernetes_validate
 import pytest
 import yaml
 
+from riverbus.core.access.apps import generated_prefix
 from riverbus.runtime.config import machine
 from riverbus.runtime.config.config import Config
 from riverbus.units import parse_bytes
@@ -141,7 +142,10 @@ def test_a_small_server_gets_private_secrets_once_and_only_for_a_domain(tmp_path
     said(script, "bus.example.com")
     written = settings.read_text()
     variables = dict(line.split("=") for line in written.splitlines())
-    assert set(variables) == set(re.findall(r"\$\{(\w+):\?", (DEPLOY / "server/compose.yaml").read_text()))
+    required = set(re.findall(r"\$\{(\w+):\?", (DEPLOY / "server/compose.yaml").read_text()))
+    assert set(variables) == required | {"RIVERBUS_APP_KEY", "RIVERBUS_APP_PREFIX"}
+    assert re.fullmatch("[0-9a-f]{48}", variables["RIVERBUS_APP_KEY"])
+    assert variables["RIVERBUS_APP_PREFIX"] == generated_prefix("1")
     assert len(set(variables.values())) == len(variables)
     assert settings.stat().st_mode & 0o777 == 0o600
     assert subprocess.run([script, "localhost"], capture_output=True).returncode == 1
@@ -154,13 +158,19 @@ def test_compose_writes_only_credentials_for_a_new_or_an_existing_cluster(tmp_pa
     script = script.replace("$$", "$").replace("cd /data", "").replace("riverbus config password", "cat")
     if not is_new:
         (tmp_path / "secret").write_text("of an earlier release")
+        (tmp_path / "app-secret").write_text("of an earlier release")
         (tmp_path / "lease-reads").touch()  # release 0.8 left this marker
+    keys = set()
     for _ in range(2):
         subprocess.run(["sh", "-euc", script], cwd=tmp_path, env={**os.environ, "PASSWORD": "a"}, check=True)
         settings = tomllib.loads((tmp_path / "riverbus.toml").read_text())
         [app] = settings["app"]
         assert (set(settings), app.pop("client_events"), app.pop("open_history")) == ({"user", "app"}, False, [])
-        assert set(app) == {"id", "key", "secret"}
+        assert set(app) == {"id", "key", "secret", "prefix"}
+        assert re.fullmatch("[0-9a-f]{20}" if is_new else "app-key", app["key"])
+        assert app["prefix"] == (generated_prefix("1") if is_new else "1:")
+        keys.add(app["key"])
+    assert len(keys) == 1
 
 
 def test_a_small_server_overrides_only_those_settings_that_its_upgrade_refuses() -> None:

@@ -36,7 +36,7 @@ import os, sys, redis
 
 client = redis.Redis("127.0.0.1", int(sys.argv[1]), password=os.environ["RIVERBUS_PASSWORD"], socket_timeout=None)
 for message in sys.argv[2:]:
-    client.publish("1:chat", message)
+    client.publish("1@riverbus:chat", message)
     client.rpush("sent", message)
 print(b" ".join(client.lrange("sent", 0, -1)).decode())
 """
@@ -111,7 +111,7 @@ def test_a_small_server_grows_to_three_nodes_loses_one_and_is_restored(host):
     server.start()
     server.retry("docker compose exec backup ls | grep '.backup.zst.ok'")  # nobody has asked for it
     server.run(inline("small-server", "riverbus pub"))
-    assert server.run(node("small_site.cjs", "first", "chat")) == "hello"
+    assert server.client(node("small_site.cjs", "first", "chat")) == "hello"
     check_backend(server)
 
     server.run(block("small-server", "COMPOSE_PROFILES"))
@@ -241,7 +241,9 @@ class SmallServer:
 
 
 def check_backend(server, port=443):
-    assert server.client(f"{node('pusher_over_tls.cjs')} app-key $RIVERBUS_APP_SECRET {port} {port}") == "hello"
+    assert (
+        server.client(f"{node('pusher_over_tls.cjs')} $RIVERBUS_APP_KEY $RIVERBUS_APP_SECRET {port} {port}") == "hello"
+    )
 
 
 def check_confinement(server):
@@ -257,6 +259,7 @@ def check_confinement(server):
 
 def check_that_a_kill_loses_nothing(server):
     script = node("small_site.cjs", "pages", on_localhost(block("small-server", "new Pusher")))
+    script = f"set -a; source ./.env; exec {script}"
     with server.host.start(script, server.folder, stdout=subprocess.PIPE, text=True) as browsers:
         try:
             assert browsers.stdout.readline() == "ready\n"
@@ -364,7 +367,7 @@ def curl(method, stream, options="", secret="$RIVERBUS_APP_SECRET"):
     return (
         f"curl --silent --cacert root.crt --output /dev/null --write-out '%{{http_code}}\\n' --request {method} "
         f'--oauth2-bearer "{secret}" --header "Content-Type: text/plain" {options} '
-        f"'https://localhost/streams/app-key/{stream}'"
+        f"https://localhost/streams/$RIVERBUS_APP_KEY/'{stream}'"
     )
 
 

@@ -105,7 +105,7 @@ class Front:
 
     async def start_readers(self, site):
         (await request(self.backend, "PUT", self.stream_url(site), headers=AS_BACKEND)).raise_for_status()
-        token = App(site.key, SECRET, prefix=f"{site.id}:").token("ann", read=[site.name])
+        token = App(site.key, SECRET, prefix=f"{site.id}@riverbus:").token("ann", read=[site.name])
         url = self.proxy.url.replace("127.0.0.1", site.host)
         await self.tab.run(f"startReaders('{site.name}', '{url}', '{token}', '{site.key}')")
 
@@ -144,7 +144,7 @@ class Front:
 
 async def free_the_space(old):
     url = f"redis://127.0.0.1:{old.resp_port}"
-    streams = [f"{site.id}:stream:{site.name}" for site in (MOVES, STAYS)]
+    streams = [f"{site.id}@riverbus:stream:{site.name}" for site in (MOVES, STAYS)]
     async with redis.from_url(url) as client:
         assert [await client.xlen(stream) > 0 for stream in streams] == [True, True]
         shell = await asyncio.create_subprocess_shell(block("growing", "--scan"), env=os.environ | {"OLD": url})

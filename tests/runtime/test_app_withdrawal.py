@@ -36,8 +36,8 @@ async def add_app(node, path, change):
 
 async def send_confidential(node):
     async with redis.asyncio.Redis(port=node.resp_port) as client:
-        await client.publish("7:private-a", "confidential")
-        await client.xadd("7:stream:run", {"data": "confidential"})
+        await client.publish("7@riverbus:private-a", "confidential")
+        await client.xadd("7@riverbus:stream:run", {"data": "confidential"})
 
 
 def config_for(change):

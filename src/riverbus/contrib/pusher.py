@@ -1,6 +1,6 @@
 """Lets a Python backend talk to browsers that use pusher-js or Laravel Echo: it sends events, and lets them subscribe.
 
-    app = App("the app's key", "its secret", prefix="1:")
+    app = App("the app's key", "its secret", prefix="1@riverbus:")
     async with riverbus.connect(url) as bus:
         await app.trigger(bus, "private-orders", "paid", {"order": 7})
 
@@ -62,8 +62,8 @@ class _BaseApp:
     def __init__(self, key: str, secret: str, *, prefix: str, encryption_key: bytes | None = None) -> None:
         """Create a client for the app with this `key` and `secret`.
 
-        `prefix` must match the prefix of the app's channels on the bus. Unless you have configured another prefix, that
-        is the app's ID followed by a colon, or `""` for the built-in app.
+        `prefix` must match the prefix of the app's channels on the bus, which `riverbus app show` prints. A generated
+        app has the prefix `ID@riverbus:`, and the built-in app has `""`.
 
         `encryption_key` is a 32-byte key for encrypted channels. It stays in your backend and is never sent to the
         nodes.

@@ -40,7 +40,7 @@ HOOK = "http://ann:hook-password@127.0.0.1:9/hooks?token=hook-token"
 
 
 def app_of(fields) -> App:
-    return App(id=fields["id"], key=fields["key"], secret=fields["secret"], prefix=f"{fields['id']}:".encode())
+    return App(id=fields["id"], key=fields["key"], secret=fields["secret"], prefix=f"{fields['id']}@riverbus:".encode())
 
 
 class Site:
@@ -136,10 +136,24 @@ async def test_apps_keep_their_channels_apart_and_their_cache_channels_long(tmp_
             assert json.loads(await page.recv())["data"] == "ours"
         view = site.node.engine.view
         await until(lambda: all(rules.has_apps for rules in view.rules), "each shard has the rules")
-        ages = [view.rule_of(name).age_ms for name in (b"7:cache-a", b"77:private-cache-b", b"7:news", b"cache-a")]
+        ages = [
+            view.rule_of(name).age_ms
+            for name in (b"7@riverbus:cache-a", b"77@riverbus:private-cache-b", b"7@riverbus:news", b"cache-a")
+        ]
         assert ages == [1_800_000] * 2 + [limits.HISTORY_AGE_MS_DEFAULT] * 2
         assert not view.rules[0].commanded
         assert not site.node.unready()
+
+
+async def test_a_new_app_has_no_prefix_of_a_redis_program_unless_the_operator_asks_for_it(tmp_path) -> None:
+    async with running(tmp_path) as site:
+        await site.post(**SHOP)
+        await site.post(id="8", prefix="8:")
+        assert "must be '9@riverbus:' or '9:'" in await site.post(status=400, id="9", prefix="shop:")
+        for app_id in "78":
+            await site.post(f"/{app_id}", name="changed", prefix=None)
+        assert [(await site.get(f"/{it}"))["settings"]["prefix"] for it in "78"] == ["7@riverbus:", "8:"]
+        assert site.node.engine.pusher.app_of(b"7:password-resets") is None
 
 
 async def test_a_new_app_shares_no_name_with_a_configured_added_or_removed_one(tmp_path) -> None:
@@ -180,7 +194,11 @@ async def test_a_configured_app_that_comes_later_never_shares_the_names_of_an_ad
         assert "configured app 1 shares" in site.node.warnings()[UNSERVED_APPS]
         assert "configured app 1 shares" in (await site.admin.get("/api/doctor")).text
         same = SHOP | {"secret": "the secret of the file goes first"}
-        (tmp_path / "riverbus.toml").write_text("[[app]]\n" + "".join(f'{k} = "{v}"\n' for k, v in same.items()))
+        text = "[[app]]\n" + "".join(f'{k} = "{v}"\n' for k, v in same.items())
+        (tmp_path / "riverbus.toml").write_text(text)
+        with pytest.raises(ConfigError, match="configured app 7 shares"):  # it would move the app to the prefix `7:`
+            site.node.reload()
+        (tmp_path / "riverbus.toml").write_text(f'{text}prefix = "7@riverbus:"\n')
         site.node.reload()
         assert "still serves app 7" in await site.post("/7/remove", status=409)
         assert [await site.publish(), await site.publish(same)] == [401, 200]
@@ -292,8 +310,8 @@ async def test_nothing_shows_a_secret_and_a_shown_webhook_keeps_its_password(tmp
         ({"webhooks": "[" * 50_000}, "too deeply|webhooks: must be a list"),  # Python 3.14 reaches the end
         ({"origins": ["https://" + "a" * 100] * 100}, "8192 bytes"),
         ({"connections": 10**30}, "must fit in 64 bits"),
-        ({"prefix": ""}, "id and a colon"),
-        ({"stream_prefix": "8:"}, "must begin with '7:' for an added app, got '8:'"),
+        ({"prefix": "7:"}, "must stay '7@riverbus:'"),
+        ({"stream_prefix": "8:"}, "must begin with '7@riverbus:' for an added app, got '8:'"),
         ({"key": "other"}, "key: must stay as it is"),
         ({"rotate": "yes"}, "true or false"),
         ({"colour": "red"}, "there is no field"),
@@ -304,7 +322,7 @@ async def test_nothing_shows_a_secret_and_a_shown_webhook_keeps_its_password(tmp
             said = [await site.post("/7", 400, **fields) for fields, _ in wrong]
             assert [why for (_, why), text in zip(wrong, said, strict=True) if not re.search(why, text)] == []
             assert "built-in" in await site.post(status=400, key=BUILT_IN.key)
-            assert "reserved" in await site.post(status=400, id="__riverbus__")
+            assert "reserved" in await site.post(status=400, id="__riverbus__", prefix="__riverbus__:")
             [shown] = (await site.get("/7"))["settings"]["webhooks"]
             assert shown["url"] == "http://***@127.0.0.1:9/hooks?***"
             said.append(await site.post("/7", webhooks=[shown | {"batch": 2}]))
@@ -433,10 +451,10 @@ async def test_the_built_in_app_ends_only_if_an_app_takes_its_names(tmp_path, ta
         assert [app["source"] for app in (await site.get())["apps"]] == ["built-in"]
         assert (await site.get("/1"))["settings"]["client_events"]
         await site.post(**SHOP)
-        assert [pusher.app_of(name).id for name in (b"7:news", b"news")] == ["7", "1"]
+        assert [pusher.app_of(name).id for name in (b"7@riverbus:news", b"news")] == ["7", "1"]
         public = {"id": "1", "key": "app-key", "secret": "app-secret"}
         assert [await site.publish(each) for each in (SHOP, public, public | {"id": "7"})] == [200, 200, 401]
-        assert await site.publish(public, "7:news") == 400
+        assert await site.publish(public, "7@riverbus:news") == 400
         await site.post(id=taken)
         assert await site.greeting("app-key") == 4001
 

@@ -4,8 +4,8 @@ The state machine interprets only an app's ID and key. The settings are opaque b
 `App` (core/pusher/served_apps.py). Adding a setting therefore requires no change here, and the result of a log entry
 never depends on a configuration file.
 
-An app's channel prefix is its ID followed by a colon. IDs cannot contain colons, so no app's prefix is a prefix of
-another's.
+An added app has one of two channel prefixes: `ID@riverbus:` or `ID:`. IDs contain neither `@` nor a colon, so no app's
+prefix is a prefix of another's. An ID reserves both prefixes.
 
 A removed app leaves its data behind, and clients may still try to use its key. The app's row therefore stays in the
 table, with empty settings.
@@ -15,6 +15,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from typing import NamedTuple
+
+import msgspec
 
 from riverbus import limits
 from riverbus._native import Table
@@ -44,8 +46,21 @@ class AppNames(NamedTuple):
         return cls(app.id, app.key, app.prefix.decode(), app.stream_prefix.decode())
 
 
+class _StatedPrefix(msgspec.Struct):
+    prefix: str | None = None
+
+
 def prefix_of(app_id: str) -> str:
+    """Returns the prefix of an app whose settings state none."""
     return f"{app_id}:"
+
+
+def generated_prefix(app_id: str) -> str:
+    """Returns the prefix for a new app. Browsers can read the app's channels, so no program may use it by accident.
+
+    `prefix_of` is not safe for that, because many Redis programs name their channels like `TENANT:TOPIC`.
+    """
+    return f"{app_id}@riverbus:"
 
 
 class AppTable:
@@ -108,11 +123,22 @@ class AppTable:
 
     def has_same(self, names: AppNames) -> bool:
         """True if an added app has the id, the key and the prefix of this configured app."""
-        prefix = prefix_of(names.id)
-        return self._id_of(names.key) == names.id and names.prefix == prefix and names.stream_prefix.startswith(prefix)
+        if self._id_of(names.key) != names.id or not names.stream_prefix.startswith(names.prefix):
+            return False
+        if (row := self.present.get(names.id)) is None:  # a removed app's settings are gone
+            return names.prefix in (prefix_of(names.id), generated_prefix(names.id))
+        try:
+            stated = msgspec.json.decode(row.settings, type=_StatedPrefix).prefix
+        except msgspec.DecodeError:
+            stated = None
+        return names.prefix == (stated or prefix_of(names.id))
 
     def _overlapping(self, prefix: str) -> str | None:
         """Returns the id of an app whose prefix begins with this one, or is the beginning of it, or None."""
+        app_id, at, _ = prefix.partition("@")
+        if at and app_id in self.rows:
+            generated = generated_prefix(app_id)
+            return app_id if prefix.startswith(generated) or generated.startswith(prefix) else None
         app_id, colon, _ = prefix.partition(":")
         if colon:
             return app_id if app_id in self.rows else None

@@ -21,11 +21,12 @@ import msgspec
 
 from riverbus import limits
 from riverbus.commands import AppRemove, AppSet
-from riverbus.core.access.apps import AppRow, AppTable
+from riverbus.core.access.apps import AppRow, AppTable, generated_prefix
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.feeds.apps import APPS_IN_FORCE, InForce
 from riverbus.core.model.rules import COMMANDED, CONFIGURED
 from riverbus.core.ports.writes import submit_one
+from riverbus.features import USER_BANS
 from riverbus.messages import ErrorReply, OutcomeUnknown
 from riverbus.messages.pusher import decode_json
 from riverbus.messages.tokens import Rights, issue
@@ -115,8 +116,10 @@ async def make_token(node: AdminNode, given: Given) -> object:
 async def add_app(node: AdminNode, given: Given) -> AppChange:
     engine = await _current(node)
     with _checked():
-        made = {"id": new_id(), "key": new_key(), "secret": new_secret()}
-        settings = added_apps.changed({}, {**made, **given})
+        fields = {"id": new_id(), "key": new_key(), "secret": new_secret(), **given}
+        if fields.get("prefix") is None and engine.view.level >= USER_BANS:  # 0.9 could not change such an app
+            fields["prefix"] = generated_prefix(fields["id"])
+        settings = added_apps.changed({}, fields)
     section = added_apps.section_of(fields_of(settings))
     await _check_configurations(node, section)
     unknown = (

@@ -21,7 +21,7 @@ import msgspec
 from pydantic import BaseModel, HttpUrl, SecretStr, ValidationError
 
 from riverbus import limits
-from riverbus.core.access.apps import prefix_of
+from riverbus.core.access.apps import generated_prefix, prefix_of
 from riverbus.messages.credentials import trim_secret
 from riverbus.messages.pusher import App
 from riverbus.quoting import echoed
@@ -66,8 +66,13 @@ def section_of(fields: Mapping[str, Any], new: Collection[str] = ()) -> AppSecti
 def changed(stored: Mapping[str, Any], changes: Mapping[str, Any]) -> bytes:
     """Applies changes to an app's stored fields, and returns the settings to store.
 
-    None gives a field its default. Raises BadSettings.
+    None gives a field its default, which for `prefix` is the one that the app has. Raises BadSettings.
     """
+    if stored:
+        prefix = stored.get("prefix") or prefix_of(stored["id"])
+        if changes.get("prefix") not in (None, prefix):
+            raise BadSettings(f"prefix: must stay {prefix!r}: for a new prefix, add another app")
+        changes = {name: value for name, value in changes.items() if name != "prefix"}
     fields = {name: value for name, value in {**stored, **changes}.items() if value is not None}
     if not stored or "client_events" in changes:
         fields.setdefault("client_events", False)
@@ -111,15 +116,16 @@ def _problems(section: AppSection) -> Iterator[str]:
 
     Any node or edge may face a network one day, so an added app must always pass the checks of exposure.
     """
-    app, prefix = section.app(), prefix_of(section.id)
+    app = section.app()
+    prefix, generated, plain = app.prefix.decode(), generated_prefix(app.id), prefix_of(app.id)
     for name in SECRETS:
         secret = getattr(section, name)
         if secret is not None and len(trim_secret(secret.get_secret_value())) < SECRET_LENGTH_MIN:
             yield f"{name}: must have {SECRET_LENGTH_MIN} characters or more"
     if app.key == BUILT_IN.key:
         yield "key: must differ from the built-in app's, whose clients would connect to this app"
-    if app.prefix != prefix.encode():
-        yield f"prefix: must be {prefix!r} (the id and a colon) for an added app, got {echoed(section.prefix)}"
+    if prefix not in (generated, plain):
+        yield f"prefix: must be {generated!r} or {plain!r} for an added app, got {echoed(section.prefix)}"
     elif not app.stream_prefix.startswith(app.prefix):
         yield f"stream_prefix: must begin with {prefix!r} for an added app, got {echoed(section.stream_prefix)}"
     elif contradictions((section,)):

@@ -21,6 +21,7 @@ from typing import Any
 import msgspec
 import tomli_w
 
+from riverbus.core.access.apps import generated_prefix
 from riverbus.runtime.config.config import ConfigError, load
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.disk.files import new_file
@@ -200,6 +201,7 @@ def _shared_settings(layout: Layout, credentials: Mapping[str, str], proxies: Se
     cluster = ",".join(f"{member.id}={member.address('peer')}" for member in layout.members)
     digest = hashlib.sha256(credentials["password"].encode()).hexdigest()  # a random password needs no slow hash
     app: Settings = {"id": "1", "key": credentials["app-key"], "secret": credentials["app-secret"]}
+    app["prefix"] = generated_prefix(app["id"])
     http: Settings = {"drain_delay": _DRAIN_DELAY}
     if proxies:
         http["proxies"] = list(proxies)
