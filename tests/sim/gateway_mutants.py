@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 from unittest.mock import patch
 
@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from riverbus import limits
 from riverbus.core.consensus.forwarded_writes import ForwardedWrites
+from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.feeds.cursor import FeedCursor, Watches
 from riverbus.core.feeds.feed import Feed
 from riverbus.core.feeds.feeds import Liveness
@@ -20,6 +21,7 @@ from riverbus.core.gateway.gateway import Gateway
 from riverbus.core.gateway.home import HomeLink
 from riverbus.core.gateway.route import GatewayRoute
 from riverbus.core.gateway.tails import Tails
+from riverbus.core.model.counters import WINDOW_PASSED
 from riverbus.messages import ID_MIN
 from riverbus.messages.feed import Sync
 from riverbus.sim.swarm import Weather, Window
@@ -100,6 +102,39 @@ def clients_go_with_the_home() -> Iterator[None]:
         on_link_down(gateway)
 
     with patch.object(Gateway, "on_link_down", closing):
+        yield
+
+
+def _cut_off_at_each_tick(sessions_of: Callable[[Gateway], Iterable[Subscriber]]) -> AbstractContextManager[None]:
+    """A gateway claims that clients have missed messages, although they have not."""
+    on_tick = Gateway.on_tick
+
+    def cutting(gateway: Gateway) -> None:
+        on_tick(gateway)
+        for session in [each for each in sessions_of(gateway) if each.is_subscriber]:
+            session.cut_off(WINDOW_PASSED)
+
+    return patch.object(Gateway, "on_tick", cutting)
+
+
+def subscribers_are_cut_off_for_nothing() -> AbstractContextManager[None]:
+    return _cut_off_at_each_tick(lambda gateway: gateway.registry.by_id.values())
+
+
+def browsers_are_cut_off_for_nothing() -> AbstractContextManager[None]:
+    return _cut_off_at_each_tick(lambda gateway: gateway.pusher.sessions.values())
+
+
+@contextmanager
+def subscribers_are_cut_off_with_the_home() -> Iterator[None]:
+    on_link_down = Gateway.on_link_down
+
+    def cutting(gateway: Gateway) -> None:
+        for session in [each for each in gateway.registry.by_id.values() if each.is_subscriber]:
+            session.cut_off(WINDOW_PASSED)
+        on_link_down(gateway)
+
+    with patch.object(Gateway, "on_link_down", cutting):
         yield
 
 
@@ -185,6 +220,13 @@ GATEWAY_MUTANTS: dict[str, Mutant] = {
     "stale page passes for the end": Mutant(stale_page_passes_for_the_end, ("C6", "C7"), LAG),
     "skipped entries are forgotten": Mutant(skipped_entries_are_forgotten, ("C6", "C7"), LAG),
     "clients go with the home": Mutant(clients_go_with_the_home, ("G1",), _with("kill_home", pace_s=1.0)),
+    "subscribers are cut off for nothing": Mutant(subscribers_are_cut_off_for_nothing, ("G1",), QUIET),
+    "browsers are cut off for nothing": Mutant(
+        browsers_are_cut_off_for_nothing, ("G1",), {**QUIET, "browsers": 3, "publishes_per_s": 5.0}
+    ),
+    "subscribers are cut off with the home": Mutant(
+        subscribers_are_cut_off_with_the_home, ("G1",), _with("kill_home", pace_s=1.0)
+    ),
     "batches are sent once": Mutant(
         batches_are_sent_once, ("G2",), _with("reset_feed", pace_s=0.7, gateways=1, publishers=3, turn_s=0.004)
     ),

@@ -28,6 +28,7 @@ from tests.sim.stream_mutants import STREAM_MUTANTS
 from tests.sim.subscriber_mutants import SUBSCRIBER_MUTANTS
 from tests.sim.transaction_mutants import TRANSACTION_MUTANTS
 from tests.sim.upgrade_mutants import UPGRADE_MUTANTS
+from tests.sim.user_mutants import USER_MUTANTS
 from tests.sim.withdrawal_mutants import WITHDRAWAL_MUTANTS
 
 CACHE = Path(__file__).parents[2] / "build" / "seeded-bugs"
@@ -54,6 +55,7 @@ ALL = {
     **SUBSCRIBER_MUTANTS,
     **TRANSACTION_MUTANTS,
     **UPGRADE_MUTANTS,
+    **USER_MUTANTS,
     **WITHDRAWAL_MUTANTS,
 }
 

@@ -67,6 +67,9 @@ class WebSocketClient(SimSocket):
         self._reader = WebSocketReader(WEB_MESSAGE_BYTES_MAX, sys.maxsize)  # nothing paces it here
         self._frames = b""
         self.sent_code = 0  # with which the session has closed it; that may not arrive
+        self._checker = owner.web_clients.world.gateway_checker
+        self._opened_at = owner.clock.now
+        self._received: dict[bytes, int] = {}  # by subscribed channel, with the app's prefix: the number of events
         pusher = node.input().pusher
         # As runtime/pusher/connection.py does.
         encoders = encoders_for(owner.app, partial(id_writer, pusher, owner.app.id))
@@ -76,7 +79,15 @@ class WebSocketClient(SimSocket):
     def say(self, event: str, data: object, channel: str | None = None) -> None:
         text = msgspec.json.encode({"event": event, "data": data} | ({} if channel is None else {"channel": channel}))
         assert len(text) < 65_536
+        if event == "pusher:subscribe" and isinstance(data, dict):
+            self._received.setdefault(self._owner.app.prefix + data["channel"].encode(), 0)
+        elif event.startswith("client-") and channel is not None:
+            self._checker.relayed.add(self._owner.app.prefix + channel.encode())
         self.send(bytes([_TEXT, 0x80 | 126]) + len(text).to_bytes(2) + bytes(4) + text)  # masked by zeros
+
+    def has_missed(self) -> bool:
+        """True if the client lacks events that it can no longer receive, which excuses the connection's end (G1)."""
+        return self._checker.has_missed(self.node, self._opened_at, self._received, keeps_order=False)
 
     def write(self, data: bytes) -> None:
         if self.session.is_closing:
@@ -95,7 +106,11 @@ class WebSocketClient(SimSocket):
             elif kind == _PING:
                 self.send(bytes([_PONG, 0x80 | len(body)]) + bytes(4) + body)
             else:
-                self._owner.on_text(self, msgspec.json.decode(body))
+                message = msgspec.json.decode(body)
+                channel = self._owner.app.prefix + message.get("channel", "").encode()
+                if channel in self._received and not message["event"].startswith("pusher"):
+                    self._received[channel] += 1
+                self._owner.on_text(self, message)
 
 
 class Backend:
@@ -251,7 +266,7 @@ class PusherJs:
 
     def on_closed(self, socket: WebSocketClient) -> None:
         if self.socket is socket:
-            if not socket.has_lost_its_process and not socket.session.is_cut_off:
+            if not socket.has_lost_its_process and not socket.has_missed():
                 socket.node.on_sent_away(self.name, socket.sent_code)
             self._lose(0.0 if 4200 <= self._code < 4300 else 1.0)
 

@@ -95,6 +95,7 @@ class Tally:
     answers_lost: int = 0  # writers that learned of a gap after a restore
     app_changes: int = 0  # acknowledged
     withdrawals: int = 0  # confirmed
+    revoked_users: int = 0  # likewise
     full_tables: int = 0  # runs in which a presence table has left a member out
     members_refused: int = 0
     members_retried: int = 0  # signed-in users and occupied channels that were left out, and got in later
@@ -116,7 +117,7 @@ def _swarm_of(options: Options) -> Swarm:
     swarm = replace(swarm, wait_s=own.choice(WAITS_S), has_administrator=own.random() < 0.25)
     swarm = replace(swarm, has_small_steps=own.random() < 0.45 and swarm.turn_s <= 0.001)
     has_apps = own.random() < 0.25 if options.has_added_apps is None else options.has_added_apps
-    swarm = replace(swarm, has_added_apps=has_apps, has_withdrawals=has_apps)
+    swarm = replace(swarm, has_added_apps=has_apps, has_withdrawals=has_apps, has_revoked_users=has_apps)
     swarm = replace(swarm, lease_share=Random(f"leases of {options.seed}").choice(LEASE_SHARES))
     swarm = with_cache(swarm, Random(f"cache of {options.seed}"))
     is_slow = options.is_slow if has_faults else bool(options.is_slow)

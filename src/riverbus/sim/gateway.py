@@ -180,8 +180,12 @@ class SimGateway(SimProcess):
         far.on_frame, far.on_closed = feed.on_frame, feed.on_closed
         far.on_sent = partial(self._on_fed, far)
         gateway = self.input()
-        near.on_frame, near.on_closed = gateway.on_frame, self._on_link_lost
+        near.on_frame, near.on_closed = partial(self._on_frame, gateway), self._on_link_lost
         gateway.on_link_up(near)
+
+    def _on_frame(self, gateway: Gateway, frame: bytes) -> None:
+        self._checker.on_arrived(self, frame)
+        gateway.on_frame(frame)
 
     def _on_fed(self, end: LinkEnd, frame: bytes) -> None:
         if end.backlog_bytes() >= limits.FEED_BACKLOG_BYTES:

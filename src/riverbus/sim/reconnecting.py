@@ -7,7 +7,7 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from math import inf
 from random import Random
@@ -18,6 +18,7 @@ from riverbus.sim.checkers import Event, Operation, Result
 from riverbus.sim.clients import SimConnection, command
 from riverbus.sim.cluster import SimCluster
 from riverbus.sim.process import SimProcess
+from riverbus.sim.subscriber_checker import PLAIN
 
 # Without a reply a client goes elsewhere: sooner than redis-py, or after the longest wait.
 PATIENCE_S = (4.0, 16.0)
@@ -74,12 +75,13 @@ class Reconnecting:
     def connect_to(self, node: SimProcess) -> None:
         self.connections += 1
         connection: SimConnection
+        since, recorded = self.world.clock.now, len(self.world.history)
 
         def on_closed() -> None:
             if self.connection is connection:
                 is_unreadable = node.may_be_unreadable and _UNREADABLE.encode() in connection.last_written
-                is_excused = connection.has_lost_its_process or is_unreadable or connection.session.is_cut_off
-                if self.must_stay and not is_excused:
+                is_excused = connection.has_lost_its_process or is_unreadable
+                if self.must_stay and not is_excused and not self.has_missed(node, since, recorded):
                     node.on_sent_away(self.name)
                 self._leave()
 
@@ -133,6 +135,13 @@ class Reconnecting:
         if self.connection is not None:
             self.world.waits.on_reply(self.connection.node, invoked, reply)
             self.world.waits.on_answered(self.connection.node, max(invoked, not_before), blocks_s, is_forwarded)
+
+    def has_missed(self, server: SimProcess, since: float, recorded: int) -> bool:
+        """True if the connection lacks messages that it can no longer receive, which excuses its end (G1).
+
+        The connection began at `since`, when the world's history had `recorded` events.
+        """
+        return False
 
     def on_connected(self) -> None: ...
 
@@ -189,6 +198,17 @@ class Subscribing(Reconnecting):
 
     def session(self) -> str:
         return f"{self.name}/{self.connections}"
+
+    def has_missed(self, server: SimProcess, since: float, recorded: int) -> bool:
+        session = self.session()
+        events = [event for event in self.world.history[recorded:] if event.client == session]
+        subscriptions = [event for event in events if event.operation == "subscribe"]
+        if any(event.value != PLAIN for event in subscriptions):
+            return False  # it has asked for gap notifications
+        channels = [event.channel for event in subscriptions] or self.world.channels  # it has read no confirmation
+        counts = Counter(event.channel for event in events if event.operation == "deliver")
+        received = {channel.encode(): counts[channel] for channel in channels}
+        return self.world.gateway_checker.has_missed(server, since, received, keeps_order=True)
 
     def has_all(self, engine: Engine) -> bool:
         """True if this subscriber has got the newest messages of the engine's replicas, as far as it must."""

@@ -136,6 +136,7 @@ class Swarm:
     has_administrator: bool = False  # a client that changes users
     has_added_apps: bool = False  # operators add, change and remove apps
     has_withdrawals: bool = False  # a backend removes users from channels, and bans them
+    has_revoked_users: bool = False  # an administrator creates Redis users, and takes their access away
     gateways: int = 0
     workers: int = 0  # so many of the gateways belong to one node, and end with their link
     gateway_fault_kinds: tuple[str, ...] = ()

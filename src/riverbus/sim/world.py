@@ -55,6 +55,7 @@ from riverbus.sim.operator import Operator, Upgrader
 from riverbus.sim.order_checker import check_order
 from riverbus.sim.order_workload import counter_clients
 from riverbus.sim.reconnecting import Reconnecting, Subscribing
+from riverbus.sim.revoked_users import revocation_clients
 from riverbus.sim.slow_world import SlowWorld
 from riverbus.sim.stream_workload import StreamClients
 from riverbus.sim.swarm import for_restored
@@ -315,6 +316,8 @@ class World(SimCluster):
         self.clients += gateway_clients(self, Random(f"clients of gateways of {self.options.seed}"))
         if swarm.has_administrator:
             self.clients.append(Administrator(self, "a", Random(f"administrator of {self.options.seed}")))
+        if swarm.has_revoked_users:
+            self.clients += revocation_clients(self, Random(f"revoked users of {self.options.seed}"))
         self.web_clients.begin()
         self.listeners.begin()
         self.stream_clients.begin()
