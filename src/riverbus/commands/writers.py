@@ -117,7 +117,7 @@ class LeaseRenew(NamedTuple):
 def _take_acts_as(it: BusTake) -> tuple[str, ...]:
     """A writer's stream always expires. A restart removes all entries and groups, and a repeated step some entries."""
     removing = ("xtrim", "xgroup|destroy") if it.again == "restart" else ("xdel",) if it.from_step else ()
-    return "xadd", "expire", *removing
+    return "xadd", "pexpire", *removing
 
 
 @stream_command("bus.take", Order.WRITE, keys=WRITE, acts_as=_take_acts_as)

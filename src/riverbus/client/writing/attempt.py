@@ -29,7 +29,7 @@ LEASE_S = LEASE_MS_DEFAULT / 1000
 LOSSES = (StreamStopped, StreamTaken, StreamFailed, StreamGone)
 _OPTIONS = 'again="restart" replaces an earlier attempt, and again="continue" goes on after its messages'
 _PERMISSIONS = (
-    "A stream writer needs access to the key, and +bus.take +bus.append +bus.step +bus.end +bus.lease +xadd +expire. "
+    "A stream writer needs access to the key, and +bus.take +bus.append +bus.step +bus.end +bus.lease +xadd +pexpire. "
     "Repeating an answer or a step also needs +xtrim +xgroup|destroy +xdel"
 )
 _UNPRINTABLE = re.compile("[^ -~]")
