@@ -15,7 +15,7 @@ from tests.ai.test_conversation import APP
 from tests.kit.deadlines import deadline
 
 T1 = asking("t1")
-COMMANDS = "+@connection +type +multi +exec +xgroup +pexpire +xadd +del +bus.read +bus.close"
+COMMANDS = "+@connection +type +multi +exec +xgroup +pexpire +xadd +del +xread +bus.read +bus.close"
 WRITING = "+bus.take +bus.append +bus.end +bus.lease"
 DJANGO = """
 import sys, uuid, django, riverbus

@@ -29,8 +29,8 @@ LEASE_S = LEASE_MS_DEFAULT / 1000
 LOSSES = (StreamStopped, StreamTaken, StreamFailed, StreamGone)
 _OPTIONS = 'again="restart" replaces an earlier attempt, and again="continue" goes on after its messages'
 _PERMISSIONS = (
-    "A stream writer needs access to the key, and +bus.take +bus.append +bus.step +bus.end +bus.lease +xadd +pexpire. "
-    "Repeating an answer or a step also needs +xtrim +xgroup|destroy +xdel"
+    "A stream writer needs access to the key, and +bus.take +bus.append +bus.step +bus.end +bus.lease +xadd +pexpire "
+    "(to repeat an answer or a step, also +xtrim +xdel +xgroup|destroy for its consumer groups)"
 )
 _UNPRINTABLE = re.compile("[^ -~]")
 _PROBES_PER_TTL = 4
