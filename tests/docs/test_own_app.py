@@ -76,7 +76,7 @@ def is_accepted(server, key, credential):
 
 
 def publish(server, channel, event, data):
-    server.redis(f"PUBLISH 7:{channel} '{json.dumps({'event': event, 'data': json.dumps(data)})}'")
+    server.redis(f"PUBLISH 7@riverbus:{channel} '{json.dumps({'event': event, 'data': json.dumps(data)})}'")
 
 
 def open_browser(site, user, script):
@@ -132,7 +132,7 @@ def test_an_app_in_the_file_gets_rules_and_a_new_secret_by_reloading(server):
 
 def test_an_added_app_gets_a_rule_by_the_command(server):
     server.redis(inline("channel-rules", "APP 1").replace("APP 1", "APP 7"))
-    assert "7:chat.*" in server.redis("BUS.RULE LIST")
+    assert "7@riverbus:chat.*" in server.redis("BUS.RULE LIST")
 
 
 def test_the_log_shows_an_event_that_nobody_got(server):
@@ -145,7 +145,7 @@ def test_the_log_shows_an_event_that_nobody_got(server):
         log.wait_for(words)
     log.stop(signal.SIGINT)
     [id_] = re.findall(r"\[id ([\d-]+)", log.output)
-    explain = re.sub(r"\d{13}-0", id_, re.sub(r" 1\b", " 7", block("debugging", "riverbus explain")))
+    explain = re.sub(r"\d{13}-0", id_, re.sub(r" 1\S*:", " 7@riverbus:", block("debugging", "riverbus explain")))
     assert "committed and applied" in server.run(explain)
 
 
@@ -156,7 +156,7 @@ def test_tokens_of_the_package_and_of_jose_work_until_they_are_revoked(site):
         site.program("node", "token.js", f'const secret = "{SECRET}";\n{it}console.log(token);') for it in samples
     ]
     assert all(is_accepted(site, "KEY", token) for token in tokens)
-    app = f"from riverbus.contrib.pusher import App\napp = App('KEY', '{SECRET}', prefix='7:')"
+    app = f"from riverbus.contrib.pusher import App\napp = App('KEY', '{SECRET}', prefix='7@riverbus:')"
     revoke = inline("tokens", "app.revoke_tokens")
     site.program("python", "revoke.py", f"import asyncio\n{app}\nasync def main(): {revoke}\nasyncio.run(main())")
     assert not any(is_accepted(site, "KEY", token) for token in tokens)
@@ -190,5 +190,5 @@ def test_event_sources_read_one_channel_and_several(site):
     browser = open_browser(site, "joe", f"{{ {one} }}\n{several}events.onopen = () => console.log('is open');")
     browser.wait_for("old news").wait_for("is open")
     publish(site, "chat", "said", "good morning")
-    site.redis("PUBLISH 7:prices 9.50")
+    site.redis("PUBLISH 7@riverbus:prices 9.50")
     browser.wait_for("good morning").wait_for("9.50").stop()
