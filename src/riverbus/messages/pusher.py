@@ -115,8 +115,7 @@ class App(
     grace_s: float = WEB_GRACE_S  # for a member whose last web client is gone
     webhooks: tuple[Webhook, ...] = ()
     is_local: bool = False  # the built-in one: only for web clients and programs of this machine
-    terminate_revokes: bool | msgspec.UnsetType = msgspec.UNSET  # unset stands for True, and is in no frame
-    ban_waits: bool | msgspec.UnsetType = msgspec.UNSET  # likewise
+    ban_waits: bool | msgspec.UnsetType = msgspec.UNSET  # unset stands for True, and is in no frame
     own_stream_prefix: bytes | None = None  # see `stream_prefix`
     stream_ttl_s: int | None = None  # for a PUT without an expiry
     stream_bytes_max: int = STREAM_BYTES_DEFAULT  # for appends over HTTP

@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from riverbus import limits
-from riverbus.core.access.revocations import REAUTHORIZE_S, Revocations
-from riverbus.core.pusher import listeners, signed_urls
+from riverbus.core.access.revocations import Revocations
+from riverbus.core.pusher import listeners
 from riverbus.core.pusher.signatures import sign
 from riverbus.core.pusher.unidentified import GAPS_S
 from riverbus.core.pusher.withdrawals import withdraw
@@ -119,7 +119,7 @@ def test_a_bystander_resumes_without_losing_an_event_also_much_later(site) -> No
     say(site.home.engine, TEAM, "meanwhile")
     assert ending(site, page) == ("auth_outdated", 4200)
     assert resume(site, page) == ["said"]
-    site.home.advance(REAUTHORIZE_S + 1)
+    site.home.advance(limits.REAUTHORIZE_S + 1)
     page.session.on_closed()
     say(site.home.engine, TEAM, "in a tunnel")
     assert resume(site, page) == ["said"]
@@ -131,7 +131,7 @@ def test_a_user_who_is_admitted_again_later_resumes_with_a_gap(site, last_remova
     site.take(TEAM)
     say(site.home.engine, TEAM, "meanwhile")
     site.tell(page)
-    site.home.advance(REAUTHORIZE_S + 1)
+    site.home.advance(limits.REAUTHORIZE_S + 1)
     if last_removal:
         site.take(TEAM, last_removal)
     assert resume(site, page) == ["pusher:gap"]
@@ -147,7 +147,7 @@ def test_an_event_that_overtakes_a_removal_is_no_proof_of_a_later_admission(site
     site.core.view.revocations.merge([Revocation(APP.id, "ann", site.now_s, TEAM, stamp)])
     site.core.pusher.follow_withdrawals()
     say(site.home.engine, TEAM, "meanwhile")
-    site.home.advance(REAUTHORIZE_S + 1)
+    site.home.advance(limits.REAUTHORIZE_S + 1)
     assert resume(site, page) == ["pusher:gap"]
 
 
@@ -170,7 +170,7 @@ def test_a_bystander_that_resumes_by_name_loses_no_event_also_much_later(site) -
     assert site.tell(first)[-1] == 4200
     second = by_name(site)
     assert (first.take(), second.take()) == ([], [("said", "meanwhile")])
-    site.home.advance(REAUTHORIZE_S)
+    site.home.advance(limits.REAUTHORIZE_S)
     second.session.on_closed()
     say(site.home.engine, TEAM, "in a tunnel")
     assert by_name(site).take()[-1] == ("said", "in a tunnel")
@@ -181,7 +181,7 @@ def test_a_user_who_is_admitted_again_later_resumes_by_name_with_a_gap(site) -> 
     site.take(TEAM)
     say(site.home.engine, TEAM, "meanwhile")
     page = by_name(site, is_admitted=False)
-    site.home.advance(REAUTHORIZE_S)
+    site.home.advance(limits.REAUTHORIZE_S)
     page.subscribe(TEAM)
     assert [event for event, _ in site.tell(page) if event != "pusher:ping"][1:] == ["pusher:gap"]
 
@@ -225,10 +225,10 @@ def test_a_removal_reports_a_channel_as_vacated_only_if_its_subscriber_stays_awa
     site.take(TEAM)
     site.home.advance(4.0)
     hooked_page(site, OWN, TEAM)
-    site.home.advance(REAUTHORIZE_S)
+    site.home.advance(limits.REAUTHORIZE_S)
     assert hooks(site) == {"channel_occupied"}
     site.take(TEAM)
-    site.home.advance(REAUTHORIZE_S + 1)
+    site.home.advance(limits.REAUTHORIZE_S + 1)
     assert "channel_vacated" in hooks(site)
 
 
@@ -340,7 +340,7 @@ def test_an_undated_url_stays_rejected_after_the_removal_has_expired_and_the_tab
 
 
 def test_an_undated_url_survives_removals_from_other_channels_up_to_a_limit(site, monkeypatch) -> None:
-    monkeypatch.setattr(signed_urls, "_CHANNELS_MAX", 3)
+    monkeypatch.setattr(limits, "UNDATED_CHANNELS_MAX", 3)
     old = url(site, has_issued=False)
     site.take(ONLY_TOKENS)
     assert site.take(TEAM, app=replace(APP, id="other")) is None

@@ -37,7 +37,6 @@ const GROUPS = {
   },
   Tokens: {
     tokens: ['Identity provider', 'JSON with jwks, issuer, audience, rights and info; empty means none'],
-    terminate_revokes: ['Terminating connections revokes tokens', 'otherwise it only closes signed-in connections'],
     ban_waits: ['A ban waits until new tokens are valid', 'this takes up to a second'],
     stream_shares: ['Apply stream quotas per app and user', 'otherwise one app or user can use all memory and disk space'],
   },

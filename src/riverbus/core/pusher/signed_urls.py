@@ -29,7 +29,6 @@ if TYPE_CHECKING:
 UNDATED = -1  # the `iat` of a URL without `issued`
 _ROWS = "~"  # marks the app id of the rows that reject undated URLs
 _ALL_CHANNELS = ""
-_CHANNELS_MAX = 1000  # permanent rows of one app. One more row then stands for all its channels
 
 
 def grant_of(app: App, name: str, query: Mapping[str, str], now_s: float) -> Grant | Reason:
@@ -51,7 +50,7 @@ def grant_of(app: App, name: str, query: Mapping[str, str], now_s: float) -> Gra
 def row_against_undated(table: Revocations, app_id: str, name: str, level: int) -> RevokeTokens:
     """Returns the row that rejects a channel's URLs without `issued`. The row never expires."""
     rows_id, digest = derived_id(_ROWS, app_id), _digest_of(name)
-    has_own_row = level >= USER_BANS and table.count_like(rows_id, digest) < _CHANNELS_MAX
+    has_own_row = level >= USER_BANS and table.count_like(rows_id, digest) < limits.UNDATED_CHANNELS_MAX
     return RevokeTokens(rows_id, digest if has_own_row else _ALL_CHANNELS, NEVER_S)
 
 

@@ -16,7 +16,6 @@ from collections.abc import Container, Iterable, Mapping
 from typing import TYPE_CHECKING, Protocol, cast
 
 from riverbus import limits
-from riverbus.core.access.revocations import REAUTHORIZE_S
 from riverbus.messages.pusher import App, Failure, failure_of
 from riverbus.messages.refusals import Cause
 
@@ -99,7 +98,7 @@ class UnidentifiedSessions:
     def _send_away(self, session: UnidentifiedSession, name: str, gap_s: float) -> None:
         self.discard(session)
         self._ask_for_gap(session.app.id, name, gap_s)
-        session.grace_s = max(session.app.grace_s, REAUTHORIZE_S)  # webhooks must not report its channels as vacated
+        session.grace_s = max(session.app.grace_s, limits.REAUTHORIZE_S)  # or webhooks would report a vacated channel
         session.send_away(_REAUTHORIZE)
 
     def on_token(self, grant: Grant, name: str) -> None:

@@ -42,7 +42,6 @@ if TYPE_CHECKING:
 TERMINATED = failure_of(Cause.USER_BANNED())
 OUTDATED = failure_of(Cause.ACCESS_CHANGED())
 UNKNOWN_USER = ""  # holds the live readers whose stream is also a private channel, and whose token names no user
-_SLOTS = 2**16  # of `_last_stamps`. Sharing one can cost a connection that is older than a day one reconnect
 _TOO_MANY_USERS = failure_of(Cause.USERS_TOO_MANY())
 
 
@@ -178,7 +177,7 @@ class AccessHolders:
 
 
 def _slot(app_id: str, user: str, scope: str) -> int:
-    return crc32(f"{app_id}\n{user}\n{scope}".encode()) % _SLOTS
+    return crc32(f"{app_id}\n{user}\n{scope}".encode()) % limits.WITHDRAWAL_SLOTS
 
 
 def user_named_in(channel_data: str | None) -> str | None:

@@ -146,7 +146,6 @@ class AppSection(Section):
     connections_per_second: int = Field(default=0, ge=0)
     events_per_second: int = Field(default=0, ge=0)
     grace: Grace = int(limits.WEB_GRACE_S * 1000)
-    terminate_revokes: bool = True
     ban_waits: bool = True
     stream_shares: bool = True
     webhooks: Annotated[tuple[WebhookSection, ...], BeforeValidator(_webhooks)] = Field(default=(), max_length=16)
@@ -188,7 +187,6 @@ class AppSection(Section):
             web_clients_per_second=self.connections_per_second,
             events_per_second=self.events_per_second,
             grace_s=self.grace / 1000,
-            terminate_revokes=UNSET if self.terminate_revokes else False,
             ban_waits=UNSET if self.ban_waits else False,
             stream_shares=UNSET if self.stream_shares else False,
             webhooks=tuple([section.webhook() for section in self.webhooks]),

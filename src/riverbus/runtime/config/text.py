@@ -76,7 +76,6 @@ _TAIL = """\
 # channels_per_connection = 256  # maximum number of subscriptions per connection; up to 4096
 # grace = "3s"           # how long a user stays present after their last connection closes, to allow a page reload
 # subscription_count = false  # notify clients of the number of subscribers in a channel
-# terminate_revokes = true  # if false, terminate_connections only closes signed-in connections, as Pusher does
 # ban_waits = true       # if false, bans and removals return immediately, but new tokens may be rejected for a second
 # stream_prefix = "1@riverbus:stream:"  # the HTTP stream `runs/7` is stored under the key `1@riverbus:stream:runs/7`
 # stream_ttl = "7d"      # expiry of a stream whose PUT request sets none; if omitted, such streams never expire
