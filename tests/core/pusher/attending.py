@@ -11,6 +11,7 @@ from riverbus.core.pusher.signatures import sign
 from riverbus.messages.pusher import App, Join, Quit
 from riverbus.wire.pusher.encoder import PusherEncoder
 from tests.core.fakes import FakeNode, FakeOutput
+from tests.core.pusher.browser import send
 
 APP = App(id="1", key="key", secret="secret", prefix=b"1:")
 LISTED = "pusher_internal:subscription_succeeded"
@@ -33,7 +34,7 @@ class Page:
     def join_as(self, channel: str, channel_data: str | None, **more: Any) -> None:
         text = f"{self.session.socket_id}:{channel}" + ("" if channel_data is None else f":{channel_data}")
         auth = f"{self.app.key}:{sign(self.app.secret, text)}"
-        self.session.handle([Join(channel, auth, channel_data, **more)])
+        send(self.session, Join(channel, auth, channel_data, **more))
 
     def quit(self, channel: str) -> None:
         self.session.handle([Quit(channel)])

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from functools import partial
 from typing import Any
+from unittest.mock import patch
 
 import msgspec
 
@@ -12,6 +14,8 @@ from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher.admissions import id_writer
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.pusher.signatures import sign
+from riverbus.core.pusher.subscribing import is_private
+from riverbus.messages import MessageId
 from riverbus.messages.pusher import App, Join, Said
 from riverbus.wire.pusher.encoder import encoders_for
 from tests.core.fakes import FakeNode, FakeOutput
@@ -24,6 +28,18 @@ def edge_of(node: FakeNode, *apps: App) -> PusherService:
     pusher = PusherService(node.registry, id(node))  # no two nodes have the same
     pusher.configure(apps or (APP,))
     return pusher
+
+
+def _waits_only_for_lag(said: Said) -> bool:
+    return isinstance(said, Join) and not isinstance(said.since, MessageId) and not is_private(said.channel)
+
+
+def send(session, *said: Said) -> None:
+    """Sends messages. At a `FakeNode`, the read index of a new subscription to a public channel comes at once."""
+    is_fake = isinstance(getattr(session.backend.await_read_index, "__self__", None), FakeNode)
+    at_once = patch.object(session.backend, "await_read_index", lambda _, done: done(None))
+    with at_once if is_fake and all(map(_waits_only_for_lag, said)) else nullcontext():
+        session.handle(said)
 
 
 class Browser:
@@ -47,7 +63,7 @@ class Browser:
         return encoders_for(self.app, partial(id_writer, self.pusher, self.app.id))
 
     def say(self, *said: Said) -> None:
-        self.session.handle(said)
+        send(self.session, *said)
 
     def auth(self, channel: str) -> str:
         return f"{self.app.key}:{sign(self.app.secret, f'{self.session.socket_id}:{channel}')}"

@@ -9,6 +9,7 @@ from riverbus import limits
 from riverbus.core.pusher.counts import COUNT
 from riverbus.messages.pusher import Join, Quit, Webhook
 from tests.core.pusher.attending import APP, Page, edge_of
+from tests.core.pusher.browser import send
 from tests.core.state.shard import fields_of
 
 COUNTED = msgspec.structs.replace(APP, has_counts=True)
@@ -110,7 +111,9 @@ def test_channels_that_a_stranger_joins_and_leaves_do_not_pile_up(make_node, mon
     page, stranger = Page(pusher, COUNTED), Page(pusher, COUNTED)
     page.join("chat", "ann")
     for at in range(100):
-        stranger.session.handle([Join(f"news-{at}"), Quit(f"news-{at}")])
+        send(stranger.session, Join(f"news-{at}"))
+        send(stranger.session, Quit(f"news-{at}"))
+        node.end_turn()
     assert len(pusher.counts._sent) <= 8
     node.advance(1.0)
     node.settle()

@@ -235,7 +235,8 @@ def test_names_and_numbers_of_channels_are_bounded(make_node) -> None:
     assert told(page) == ["pusher:subscription_error"] * 6
     page.subscribe(*(f"c{number}" for number in range(limits.WEB_CHANNELS_MAX + 1)))
     node.settle()
-    assert told(page) == [SUCCEEDED] * limits.WEB_CHANNELS_MAX + ["pusher:subscription_error"]
+    node.settle()
+    assert sorted(told(page)) == ["pusher:subscription_error"] + [SUCCEEDED] * limits.WEB_CHANNELS_MAX
 
 
 def _place(page: Browser) -> MessageId | int:

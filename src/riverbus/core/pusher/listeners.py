@@ -64,6 +64,7 @@ class Admitted(NamedTuple):
 
     grants: dict[str, Grant | None]
     signed_id: str = ""  # the reader's last ID, if a stream of one private channel has issued it
+    is_up_to_date: bool = False  # the request has waited for a read index in the shards of all its channels
 
     def needs_admissions(self) -> int:
         """Returns how many channels the reader has by a credential that does not include their history."""
@@ -195,7 +196,7 @@ class WebListener(WebSession):
             self.position = Position(applied := self._applied_times(shards))
             self._began = {shard: max(applied[shard], self.backend.time_ms(shard)) for shard in shards}
         unproven = [self.app.prefix + wanted.channel.encode() for wanted in self._waiting if wanted.floor is None]
-        if unproven:  # a lagging process would deliver events from before the request
+        if unproven and not channels.is_up_to_date:  # a lagging process would deliver events from before the request
             self.is_joining = True
             subscribing.after_read_index(self, unproven, self._on_read_index)
         else:

@@ -27,6 +27,7 @@ from msgspec.structs import replace
 from riverbus import limits
 from riverbus.core.access.tokens import Grant, Tokens, is_token
 from riverbus.core.delivery.positions import may_be_lost
+from riverbus.core.delivery.starts import shards_of
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import MEMBERS_FULL, RESTORE_GAP, WEB_UNSIGNED
@@ -185,7 +186,7 @@ def _join_all(session: WebSession, checked: frozenset[Join] = frozenset()) -> Ta
             channel, waiting = next(iter(joining.items()))
             wanted, start = waiting
             is_unknown = yield from _is_witness_unknown(session, wanted)
-            if (is_unknown or _may_lag(session, wanted)) and wanted not in checked:
+            if (is_unknown or _may_lag(session, wanted, channel)) and wanted not in checked:
                 _join_after_read_index(session)
                 return
             recent = yield from fetching(
@@ -221,18 +222,31 @@ def _is_witness_unknown(session: WebSession, wanted: Join) -> Task[bool]:
     return (yield from may_be_lost(session, channel, id_, is_issued=wanted.witness is not None))
 
 
-def _may_lag(session: WebSession, wanted: Join) -> bool:
-    """True if this process could deliver events from before the client's admission, because it has not applied them.
+def _may_lag(session: WebSession, wanted: Join, channel: bytes) -> bool:
+    """True if this process could deliver events from before the subscription, because it has not applied them.
 
-    A new member has waited for its own write, and an event stream has one read index for all its channels.
+    A client that resumes from an ID names its own start, unless that needs an admission. A new member has waited for
+    its own write, and an event stream has one read index for all its channels.
     """
-    return wanted.floor is None and not session.is_mute and not wanted.channel.startswith(_PRESENCE)
+    if session.is_mute or wanted.channel.startswith(_PRESENCE):
+        return False
+    starts_now = not isinstance(wanted.since, MessageId) and bool(shards_of(session.backend, "bus", channel))
+    return wanted.floor is None or starts_now
 
 
 def _join_after_read_index(session: WebSession) -> None:
     """Continues the waiting subscriptions once this process has every event that another one may have delivered."""
     checked = frozenset([wanted for wanted, _ in session.joining.values()])
-    after_read_index(session, session.joining, lambda: session.registry.reads.drive(_join_all(session, checked)))
+    registry = session.registry
+
+    def go_on() -> None:
+        registry.queue.spend(_JOIN_US)
+        if registry.queue.left > 0:
+            registry.reads.drive(_join_all(session, checked))
+        else:  # a crowd shares one read index, and must not hold up the turn
+            registry.spawn(_join_rest(session, checked))
+
+    after_read_index(session, session.joining, go_on)
 
 
 def after_read_index(session: WebSession, channels: Iterable[bytes], then: Callable[[], None]) -> None:

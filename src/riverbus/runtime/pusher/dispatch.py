@@ -3,7 +3,8 @@
 A route's handler gets all its requests of one poll at once. Only one that is a coroutine gets a task for each.
 
 A process that is behind may not know a new app. So a request is refused for its app only after a read index, for which
-it waits. Then it begins again. So does a request whose token has to wait for its identity provider's keys.
+it waits. Then it begins again. So does a request whose token has to wait for its identity provider's keys, and
+an event stream that starts with the newest events.
 
 A request may wait as long as a command. So its deadline moves while a shard works on long entries.
 
@@ -14,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache, partial
 from math import inf
@@ -27,6 +28,7 @@ from starlette.routing import compile_path
 
 from riverbus import limits
 from riverbus._native import Request
+from riverbus.core.delivery.starts import shards_of
 from riverbus.core.model.counters import API_UNSIGNED, EVENT_LARGE, EVENTS_FAST, WEB_OVERLOADED
 from riverbus.core.model.shares import Shares
 from riverbus.core.pusher.publishing import BadRequest
@@ -168,6 +170,10 @@ class _TokenNotReady(Exception):
     """Raised with an app and a token, so that the request waits until that token can be judged."""
 
 
+class _MayLackEvents(Exception):
+    """Raised with a list of shards, so that the request waits for their read indexes."""
+
+
 _NOWHERE = Target(Route("", (), lambda _: None))  # of a request that is refused before it is routed
 
 
@@ -183,6 +189,7 @@ class Exchange(msgspec.Struct, eq=False):
     is_authorized: bool = False
     is_dispatched: bool = False
     has_caught_up: bool | None = None  # whether it got the read index for which it has waited
+    has_all_events: bool | None = None  # likewise, for the shards of its channels
     has_queued: bool = False  # as a newcomer. If it begins again, it does not wait a second time
     is_turned_away: bool = False
     has_awaited_token: bool = False
@@ -200,12 +207,11 @@ class Exchange(msgspec.Struct, eq=False):
     def fail(self, error: Exception) -> None:
         if isinstance(error, BadRequest | BusError | TimeoutError):
             self.respond(self.target.route.failure(error))
-        elif isinstance(error, _MayBeBehind | _TokenNotReady):
+        elif isinstance(error, _MayBeBehind | _TokenNotReady | _MayLackEvents):
             self.is_dispatched = True
             self.request.set_deadline(inf)
             self.request.connection.transport.pause_reading()  # nobody has signed for its body
-            is_behind = isinstance(error, _MayBeBehind)
-            self.port.http.spawn(_catch_up(self, *error.args) if is_behind else _wait_for_token(self, *error.args))
+            self.port.http.spawn(_WAITS[type(error)](self, *error.args))
         else:
             log.error("an HTTP request failed", route=self.target.route.path, exc_info=error)
             self.request.keep_alive = False
@@ -301,6 +307,18 @@ def token_error(exchange: Exchange, app: App, token: str) -> Reason | None:
     return exchange.token_error
 
 
+def has_all_events(exchange: Exchange, channels: Iterable[bytes]) -> bool:
+    """True if this process has every event of these channels that was acknowledged before the request.
+
+    Like `knows_apps`, it may raise an exception so that the request waits for a read index.
+    """
+    backend = exchange.port.pusher.registry.backend
+    shards = sorted({shard for channel in channels for shard in shards_of(backend, "bus", channel)})
+    if shards and exchange.has_all_events is None:
+        raise _MayLackEvents(shards)
+    return exchange.has_all_events is not False
+
+
 def overload_error(exchange: Exchange, address: str) -> Reason | None:
     """Counts and returns the refusal of a newcomer for which this process has no time. Returns None for others."""
     if not exchange.is_turned_away:
@@ -331,6 +349,23 @@ async def _catch_up(exchange: Exchange, patience_s: float = 0.0) -> None:
     _begin_again(exchange)
 
 
+async def _wait_for_events(exchange: Exchange, shards: list[int]) -> None:
+    port = exchange.port
+    try:
+        await port.turn.call(port.pusher.registry.backend.await_read_index, shards)
+        exchange.has_all_events = True
+    except BusError:
+        exchange.has_all_events = False
+    _begin_again(exchange)
+
+
+_WAITS: dict[type[Exception], Callable[..., Coroutine[Any, Any, None]]] = {
+    _MayBeBehind: _catch_up,
+    _TokenNotReady: _wait_for_token,
+    _MayLackEvents: _wait_for_events,
+}
+
+
 def _begin_again(exchange: Exchange) -> None:
     port, request = exchange.port, exchange.request
     _count_body(exchange, 0)
@@ -343,6 +378,7 @@ def _begin_again(exchange: Exchange) -> None:
             request,
             port.route(request),
             has_caught_up=exchange.has_caught_up,
+            has_all_events=exchange.has_all_events,
             has_queued=exchange.has_queued,
             has_awaited_token=exchange.has_awaited_token,
             token_error=exchange.token_error,

@@ -406,6 +406,13 @@ class PusherServer:
         channels = channels._replace(signed_id=event_stream.signed_id_of(*ids))
         listeners.check_removals(self.pusher, channels)
         self._check_room(request, channels)
+        # The head tells a browser that the stream has begun, so the read index must come before it.
+        if request.method == "GET" and (start is None or isinstance(start, int)):
+            if not dispatch.has_all_events(exchange, [app.prefix + name.encode() for name in channels.grants]):
+                self.pusher.registry.counters.drop(NODE_UNFIT, address)
+                _begin_stream(request, is_over=True, headers=(error_header(Cause.NO_MAJORITY()),))
+                return None
+            channels = channels._replace(is_up_to_date=True)
         _begin_stream(request, is_over=request.method == "HEAD")
         if not request.is_answered:
             id_writers = partial(admissions.id_writer, self.pusher, app.id)
@@ -451,7 +458,8 @@ class PusherServer:
             self.pusher.registry.counters.drop(WEB_REFUSED, address)
             return failure_of(Cause.NO_MAJORITY())
         app = self.pusher.apps[app_key]
-        is_new = not request.state.has_awaited_token  # else it was counted before its wait
+        # A request that has waited was counted before its wait.
+        is_new = not request.state.has_awaited_token and request.state.has_all_events is None
         return self.pusher.crowd(app, address, self.web_clients_max, is_new) or app
 
 

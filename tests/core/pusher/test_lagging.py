@@ -1,0 +1,18 @@
+"""A WebSocket that subscribes at a lagging process receives no event from before its subscription."""
+
+import pytest
+
+from tests.core.pusher.test_admissions import Court, heard
+
+
+@pytest.mark.parametrize("since", [None, "now"])
+def test_a_lagging_edge_delivers_no_acknowledged_event_to_a_new_subscriber(since):
+    court, channel = Court("edge"), "news"
+    bystander = court.subscribe(channel)
+    turn, court.linked.turn = court.linked.turn, lambda: False
+    court.say(channel, "stop")
+    page = court.subscribe(channel, since)
+    court.linked.turn = turn
+    court.say("other", "the edge catches up")
+    court.say(channel, "go")
+    assert (heard(page), heard(bystander)) == (["go"], ["stop", "go"])
