@@ -74,13 +74,17 @@ KNOWN_SOCKETS = 15  # a resume position drops the socket ID of a connection that
 
 # --- what holds from the newest level on ------------------------------------------------------------------------------
 
-USER_BANS = 16  # a ban concerns only its user, and a removal only its channel
+CHANNEL_URLS = 16  # a removal rejects the signed URLs without `issued` of its channel, and not of the whole app
+CORRECTED_TIMES = 16  # revocations and the receipts of outboxes follow a correction of the clocks
+GENERATED_PREFIXES = 16  # an added app can have the prefix `ID@riverbus:`
 ORDERED_WAITERS = 16  # blocked pops are served in the order of their waiting, whichever node they wait at
 FAILED_READS = 16  # a read that fails in a logged sequence has an error as its reply, and the sequence continues
 
 # The same for operators. `riverbus upgrade`, doctor and the console show these, and upgrading.md has a row for each.
 NEW_FEATURES: tuple[tuple[int, str], ...] = (
-    (USER_BANS, "bans that leave other users alone"),
+    (CHANNEL_URLS, "removals that spare the signed URLs of other channels"),
+    (CORRECTED_TIMES, "revocations that follow clock corrections"),
+    (GENERATED_PREFIXES, "safe prefixes for added apps"),
     (ORDERED_WAITERS, "one order of blocked pops on all nodes"),
     (FAILED_READS, "pipelines that continue after a failed read"),
 )

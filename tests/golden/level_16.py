@@ -6,7 +6,15 @@ change them: its stored set was made of them.
 
 from __future__ import annotations
 
-from riverbus.commands import LevelSet
+from riverbus.commands import LevelSet, RevokeTokens, StepClock, WithdrawAccess
+from tests.golden import waiters
 
-FRAMES_OF_16 = ()
-ENTRIES_OF_16 = (LevelSet(16),)
+BACK_S = 7200
+AHEAD_S = 1_700_000_000 + 3 * BACK_S
+FRAMES_OF_16 = waiters.FRAMES
+ENTRIES_OF_16 = (
+    LevelSet(16),
+    RevokeTokens("16", "zoe", AHEAD_S),
+    StepClock(2, -1000 * BACK_S),  # it moves all rows that are in the future
+    WithdrawAccess("16", "zoe", AHEAD_S, "private-team"),
+)

@@ -35,7 +35,17 @@ from riverbus.wire.peers.frames import BULK, HANDSHAKE, LINK, RETIRED_KINDS, Fra
 from tests.core.state.batches import results_in
 from tests.core.state.shard import TOO_SMALL, plain
 from tests.core.state.streams.over_http import messages_of, page_of
-from tests.golden import drafted_scripts, full_tables, http_streams, level_8, level_9, level_10, level_12, level_15
+from tests.golden import (
+    drafted_scripts,
+    full_tables,
+    http_streams,
+    level_8,
+    level_9,
+    level_10,
+    level_12,
+    level_15,
+    level_16,
+)
 from tests.golden.apps import APP_ROWS
 from tests.golden.drafted_scripts import DRAFTED_SCRIPTS
 from tests.golden.functions import LIBRARIES
@@ -231,12 +241,23 @@ def test_stored_users_have_their_versions_and_a_flushed_database_stays_empty(tmp
 
 
 def test_stored_revocations_keep_their_seconds_and_their_order(tmp_path: Path) -> None:
-    with (SETS[-1] / "data.backup").open("rb") as file:
+    stored = Path(__file__).with_name("level-15")
+    with (stored / "data.backup").open("rb") as file:
         backed_up = [machine for _, machine in states(BackupReader(file))]
-    for machine in (snapshot_of(SETS[-1], volume_of(SETS[-1], tmp_path)), *backed_up):
+    for machine in (snapshot_of(stored, volume_of(stored, tmp_path)), *backed_up):
         table = machine.keyspace.tables.revocations
         assert [row[:4] for row in table.since()] == REVOKED + WITHDRAWN
         assert 0 < table.stamp_of("1", "ann", "*") < table.stamp_of("1", "ann", "private-team") == table.stamp
+
+
+def test_stored_revocations_have_followed_a_correction_of_the_clocks(tmp_path: Path) -> None:
+    stored = Path(__file__).with_name("level-16")
+    with (stored / "data.backup").open("rb") as file:
+        backed_up = [machine for _, machine in states(BackupReader(file))]
+    moved = [row[2] - level_16.BACK_S for row in (*REVOKED, *WITHDRAWN, ("16", "zoe", level_16.AHEAD_S))]
+    for machine in (snapshot_of(stored, volume_of(stored, tmp_path)), *backed_up):
+        rows = machine.keyspace.tables.revocations.since()
+        assert [(row.until_s, row.step) for row in rows] == [(second, 3) for second in (*moved, level_16.AHEAD_S)]
 
 
 def test_stored_apps_keep_their_settings_and_the_ids_that_were_used(tmp_path: Path) -> None:

@@ -28,7 +28,8 @@ from tests.kit.plugin import variation
 HERE, SOURCE = Path(__file__).parent, Path(riverbus.__file__).parent
 TUNED = ("TURN_BUDGET_US", "QUANTUM_US", "BYTES_PER_US", "STEP_WORK", "STEPPED_FROM_WORK", "SHORT_TASK_US")
 APPLIES_ENTRIES = ("costs.py", "commands/*.py", "core/state/**/*.py", "core/loop/steps.py", "core/model/glob.py")
-APPLIES_ENTRIES += ("core/model/sizes.py", "core/model/reserves.py")
+APPLIES_ENTRIES += tuple(f"core/model/{name}.py" for name in ("sizes", "reserves", "presence", "shares", "clock_steps"))
+APPLIES_ENTRIES += ("core/access/apps.py", "core/access/revocations.py")
 # The stored snapshots and backups cover these.
 WRITES_FILES = ("core/state/snapshot/", "core/state/backup.py", "core/state/salvage_repair.py")
 

@@ -7,7 +7,7 @@ import pytest
 from riverbus import commands as c
 from riverbus.core.access.revocations import NEVER_S, Revocations, long_term
 from riverbus.core.feeds.revocations import RevocationsCursor
-from riverbus.core.model.levels import USER_BANS
+from riverbus.core.model.levels import CORRECTED_TIMES
 from riverbus.core.ports.writes import submit_one
 from riverbus.messages.pusher import Join
 from riverbus.messages.revocations import EVERYTHING, ONLY_TOKENS
@@ -85,7 +85,7 @@ def test_a_copy_that_has_missed_the_correction_catches_up_and_never_goes_back() 
 
 
 def test_an_older_log_moves_no_revocation() -> None:
-    shard = aged_shard(level=USER_BANS - 1)
+    shard = aged_shard(level=CORRECTED_TIMES - 1)
     now_s = time_of_day(shard) // 1000
     shard.do(c.RevokeTokens("1", "ann", now_s))
     step(shard, -2 * HOUR_MS)

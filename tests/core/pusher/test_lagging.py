@@ -6,8 +6,9 @@ from tests.core.pusher.test_admissions import Court, heard
 
 
 @pytest.mark.parametrize("since", [None, "now"])
-def test_a_lagging_edge_delivers_no_acknowledged_event_to_a_new_subscriber(since):
-    court, channel = Court("edge"), "news"
+@pytest.mark.parametrize("channel", ["news", "presence-room"])  # the bystander is the same member
+def test_a_lagging_edge_delivers_no_acknowledged_event_to_a_new_subscriber(channel, since):
+    court = Court("edge")
     bystander = court.subscribe(channel)
     turn, court.linked.turn = court.linked.turn, lambda: False
     court.say(channel, "stop")

@@ -58,6 +58,7 @@ class _Wait(NamedTuple):
     wanted: Join
     since: float
     info: bytes
+    may_lag: bool  # it also waits for a read index, because its member needs no new write
 
 
 @dataclass(eq=False, slots=True)
@@ -113,8 +114,29 @@ class Presence:
         if member not in present and len(present) >= session.app.members_max:
             self._refuse_full(session, wanted, channel)
             return
-        wait = _Wait(wanted, self._backend.time(), info)
+        pair = channel, member
+        wait = _Wait(wanted, self._backend.time(), info, may_lag=pair in self._local)
         self.hold(session, channel, member, wait, hooks_wanted(session.app) & ~COUNTS)
+        if wait.may_lag:
+            self._catch_up(session, pair, wait)
+
+    def _catch_up(self, session: WebSession, pair: Pair, wait: _Wait) -> None:
+        """Lets a client subscribe once this process has applied the events from before its request."""
+        backend = self._backend
+
+        def on_read_index(error: BusError | None) -> None:
+            local = self._local.get(pair)
+            if local is None or local.web_clients.get(session) is not wait:
+                return
+            if error is None:
+                local.web_clients[session] = wait._replace(may_lag=False)
+                self._recheck(pair)
+            elif backend.time() > wait.since + limits.WEB_JOIN_S:
+                session.fail(failure_of(Cause.MEMBER_NOT_STORED()))
+            else:
+                backend.schedule(backend.time() + _RETRY_S, partial(self._catch_up, session, pair, wait))
+
+        backend.await_read_index([backend.shard_of(pair[0])], on_read_index)
 
     def hold(
         self,
@@ -431,7 +453,7 @@ class Presence:
         """Subscribes the clients that wait for this member to be in the log, and returns how many have waited."""
         channel, member = pair
         count = len(self._members(channel))
-        waiting = self._waiting(pair)
+        waiting = [(session, wait) for session, wait in self._waiting(pair) if not wait.may_lag]
         for session, wait in waiting:
             most = session.app.members_max
             if count > most and not self._list(channel).is_among_first(member, most):  # many have come at once

@@ -18,7 +18,7 @@ from riverbus import limits
 from riverbus.commands import RevokeTokens
 from riverbus.core.access.revocations import NEVER_S, Revocations, derived_id
 from riverbus.core.access.tokens import Grant
-from riverbus.core.model.levels import USER_BANS
+from riverbus.core.model.levels import CHANNEL_URLS
 from riverbus.core.pusher.signatures import auth_refusal, signer_of
 from riverbus.messages.refusals import Cause, Reason
 from riverbus.messages.tokens import Claims, Rights
@@ -50,7 +50,7 @@ def grant_of(app: App, name: str, query: Mapping[str, str], now_s: float) -> Gra
 def row_against_undated(table: Revocations, app_id: str, name: str, level: int) -> RevokeTokens:
     """Returns the row that rejects a channel's URLs without `issued`. The row never expires."""
     rows_id, digest = derived_id(_ROWS, app_id), _digest_of(name)
-    has_own_row = level >= USER_BANS and table.count_like(rows_id, digest) < limits.UNDATED_CHANNELS_MAX
+    has_own_row = level >= CHANNEL_URLS and table.count_like(rows_id, digest) < limits.UNDATED_CHANNELS_MAX
     return RevokeTokens(rows_id, digest if has_own_row else _ALL_CHANNELS, NEVER_S)
 
 

@@ -15,7 +15,7 @@ from riverbus import limits
 from riverbus.commands import StepClock
 from riverbus.commands.bounds import I64_MAX
 from riverbus.core.loop.steps import Steps, Task
-from riverbus.core.model.levels import USER_BANS
+from riverbus.core.model.levels import CORRECTED_TIMES
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.keys.key import NO_EXPIRY, Key, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -34,7 +34,7 @@ def step_clock(space: Keyspace, command: StepClock) -> Steps:
     if jump_ms:
         space.store.restore_gaps = space.store.restore_gaps.with_jump(after.last_ms, jump_ms)
         space.tables.cursors.postpone(jump_ms)
-    if space.level >= USER_BANS:
+    if space.level >= CORRECTED_TIMES:
         receipts, now_s = space.tables.receipts, (after.last_ms - after.ahead_ms) // 1000
         for name, receipt in receipts.items():
             receipts[name] = receipt._replace(reported_ms=receipt.reported_ms + jump_ms)

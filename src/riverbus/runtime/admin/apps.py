@@ -26,7 +26,7 @@ from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.feeds.apps import APPS_IN_FORCE, InForce
 from riverbus.core.model.rules import COMMANDED, CONFIGURED
 from riverbus.core.ports.writes import submit_one
-from riverbus.features import USER_BANS
+from riverbus.features import GENERATED_PREFIXES
 from riverbus.messages import ErrorReply, OutcomeUnknown
 from riverbus.messages.pusher import decode_json
 from riverbus.messages.tokens import Rights, issue
@@ -117,7 +117,7 @@ async def add_app(node: AdminNode, given: Given) -> AppChange:
     engine = await _current(node)
     with _checked():
         fields = {"id": new_id(), "key": new_key(), "secret": new_secret(), **given}
-        if fields.get("prefix") is None and engine.view.level >= USER_BANS:  # 0.9 could not change such an app
+        if fields.get("prefix") is None and engine.view.level >= GENERATED_PREFIXES:  # 0.9 could not change such an app
             fields["prefix"] = generated_prefix(fields["id"])
         settings = added_apps.changed({}, fields)
     section = added_apps.section_of(fields_of(settings))

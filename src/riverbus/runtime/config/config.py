@@ -492,7 +492,7 @@ def _setting_names() -> frozenset[str]:
     """Returns the names of all settings' variables, without the prefix. A removed setting has its own error."""
     of_sections = [name for name in _names_in(Config) if name not in Config.model_fields]
     of_app = [f"app_{key}" for key in AppSection.model_fields]
-    removed = ["_".join(map(str, location)) for location in upgrade.REMOVED]
+    removed = ["_".join(setting) for setting in upgrade.REMOVED]
     return frozenset(name.upper() for name in (*of_sections, *of_app, *removed))
 
 
@@ -530,8 +530,8 @@ def _problem(item: Any, layers: Mapping[str, Any], path: Path | None, variables:
         name = prefix + ".".join(map(str, location))
         if layer == "flags" and name in FLAGS:
             name = f"{FLAGS[name]} ({name})"
-    if location in upgrade.REMOVED:
-        text = upgrade.REMOVED[location]
+    if (setting := tuple(part for part in location if isinstance(part, str))) in upgrade.REMOVED:
+        text = upgrade.REMOVED[setting]
     elif item["type"] == "extra_forbidden":
         text = "unknown key"
         near = get_close_matches(str(location[-1]), _keys_at(location[:-1]), n=1)

@@ -1,4 +1,4 @@
-"""Tells an operator what a configuration that was written for release 0.8 must change.
+"""Tells an operator what a configuration that was written for an earlier release must change.
 
 Some defaults of 0.8 granted access that now needs a setting. A configuration that relied on such a default is still
 valid, so `riverbus config check` prints a note. The notes are derived from the unvalidated settings, so that one run
@@ -10,10 +10,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-REMOVED: dict[tuple[str | int, ...], str] = {
+REMOVED: dict[tuple[str, ...], str] = {
     ("http", "keep_built_in_app"): (
         "was removed, because only `riverbus dev` and the embedded bus serve the built-in app: delete this setting"
     ),
+    ("app", "terminate_revokes"): "was removed, because a ban no longer affects other users: delete this setting",
 }
 _APP_NOTES = {
     "client_events": (
