@@ -89,7 +89,7 @@ async def console(path: Path, nodes: int = 1) -> AsyncIterator[Console]:
             browser.tab(f"{url}#token={TOKEN}", 1280, 900) as tab,
         ):
             (await api.post("apps", json={"id": "shop", "key": "shop", "name": "Shop"})).raise_for_status()
-            await redis.xadd("shop:stream:answer", {"data": "a token"})
+            await redis.xadd("shop@riverbus:stream:answer", {"data": "a token"})
             await redis.xadd("jobs", {"send": "a letter"}, id=SNOWFLAKE)
             await redis.xgroup_create("jobs", "workers", "0")
             await redis.xreadgroup("workers", "ann", {"jobs": ">"})
