@@ -39,6 +39,11 @@ def test_errors_and_notes_come_in_one_run(tmp_path):
     assert subjects(found["notes"]) == expected
 
 
+def test_a_removed_setting_of_an_app_is_explained(tmp_path):
+    [problem] = check(tmp_path, f"{APP}terminate_revokes = false\n")["problems"]
+    assert "app.0.terminate_revokes: was removed" in problem
+
+
 def test_a_node_without_an_app_gets_a_note_that_fails_no_check(tmp_path):
     found = check(tmp_path, "")
     [note] = found["notes"]
