@@ -27,7 +27,7 @@ class ListenerChecker:
     def __init__(self, world: SimCluster) -> None:
         self._world = world
         self._excused_at: dict[int, float] = {}  # by process: when it last had a reason to send listeners away
-        self._staying: dict[int, set[int]] = {}  # by cut-off process: the listeners that the last poll found
+        self._staying: dict[int, dict[object, int]] = {}  # by cut-off process and listener: the polls that found it
 
     def poll(self) -> None:
         """Checks all processes at intervals. Call it once: it schedules itself."""
@@ -65,17 +65,20 @@ class ListenerChecker:
             self._world.say("P8", server, "it sends its listeners away, although it could deliver")
 
     def _check_nobody_stays(self, server: SimProcess) -> None:
-        """Reports a listener that two successive polls find, because a newcomer may stay until the next tick."""
+        """Reports a listener that three successive polls find.
+
+        A newcomer may stay until the next tick, and the tick of a slow clock can span two polls.
+        """
         world = self._world
         node = server.parent if isinstance(server, SimGateway) else server
-        before = self._staying.pop(server.id, set())
+        before = self._staying.pop(server.id, {})
         if node is None or server.core is None:
             return
         if min(world.waits.cut_off_s(node), world.clock.now - max(server.resumed_at, node.resumed_at)) < LEFT_S:
             return
         registry = server.core.registry
         listeners = [it for it in registry.by_id.values() if it.is_subscriber]
-        found = {id(it) for it in (*listeners, *registry.web_clients.values()) if not (it.is_closing or it.is_cut_off)}
-        if found & before:
+        found = [it for it in (*listeners, *registry.web_clients.values()) if not (it.is_closing or it.is_cut_off)]
+        polls = self._staying[server.id] = {it: before.get(it, 0) + 1 for it in found}
+        if any(count > 2 for count in polls.values()):
             world.say("P8", server, f"a listener is still connected after {LEFT_S:g} s without a quorum")
-        self._staying[server.id] = found
