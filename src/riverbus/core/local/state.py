@@ -318,6 +318,11 @@ def _key_summary(machine: StateMachine, query: queries.KeySummary, _: int) -> qu
     return queries.StoredKey(key.type_name, length, None if key.expire_ms == NO_EXPIRY else key.expire_ms)
 
 
+def _unread_entries(machine: StateMachine, query: queries.UnreadEntries, now_ms: int) -> int | None:
+    """Its caller cannot wait for the rest of a half-applied entry, so it then leaves the decision to the log."""
+    return None if machine.store.is_midway else unread_entries(machine.keyspace, query.key, query.group, now_ms)
+
+
 def _lease_holders(machine: StateMachine, query: queries.LeaseHolders, _: int) -> tuple[int, dict[bytes, bytes]]:
     lease = machine.keyspace.leases.get(query.lease)
     return (0, {}) if lease is None else (lease.news_index, lease.writers)
@@ -332,7 +337,7 @@ ANSWERS: dict[type, Callable[[StateMachine, Any, int], object]] = {
     queries.KeyHasChanged: lambda machine, query, now_ms: machine.has_changed(query.key, query.version, now_ms),
     queries.KeySummary: _key_summary,
     queries.StreamLastId: lambda machine, query, _: machine.last_id(machine.store.log_name(query.key)),
-    queries.UnreadEntries: lambda machine, it, now_ms: unread_entries(machine.keyspace, it.key, it.group, now_ms),
+    queries.UnreadEntries: _unread_entries,
     queries.ReadStream: lambda machine, it, now_ms: read_page(machine.keyspace, it, max(now_ms, machine.time_ms)),
     queries.LeaseHolders: _lease_holders,
     queries.KeyCount: lambda machine, query, _: machine.key_count_of(query.database),

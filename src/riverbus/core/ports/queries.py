@@ -82,7 +82,7 @@ class StreamLastId(Query[MessageId]):
 
 
 class UnreadEntries(Query[int | None]):
-    """Estimates how many entries a group has yet to read. It is 0 only if there are none, and None without a group."""
+    """Estimates how many entries a group has yet to read. It is 0 only if there are none, and None if unknown."""
 
     key: bytes
     group: bytes
