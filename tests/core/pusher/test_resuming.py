@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from riverbus import limits
-from riverbus.commands import WebClientOpen, WebClientsLost
+from riverbus.commands import WebClientLeft, WebClientOpen, WebClientsLost
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher.service import PusherService
 from riverbus.messages import NotAccepted
@@ -164,6 +164,19 @@ def test_an_earlier_connection_that_comes_late_does_not_keep_the_page_from_its_p
     submit_one(node, 0, WebClientOpen(b"1:x7k2", b"9.9", 8, (2**50,)))
     let(node, page, seconds=2)
     assert heard(page) == ["missed"]
+
+
+def test_a_page_holds_its_place_after_an_earlier_connection_has_come_late_and_left(node: FakeNode) -> None:
+    page = Named(attending.edge_of(node), "news")
+    let(node, page, seconds=3)
+    page.cut()
+    submit_one(node, 0, WebClientOpen(b"1:x7k2", b"9.9", 8, (2**50,)))
+    submit_one(node, 0, WebClientLeft(b"1:x7k2", b"9.9"))
+    let(node, page, seconds=2)
+    socket = page.session.socket_id
+    page.cut()
+    let(node, page, seconds=2)
+    assert socket in page.session.sockets
 
 
 def test_pages_of_a_node_that_was_taken_for_dead_are_still_known(node: FakeNode) -> None:

@@ -282,10 +282,10 @@ class NamedSessions(Checkpoints[NamedSession]):
     def _offset_of(self, session: NamedSession) -> WebOffset | None:
         """Returns the client's offset in the log.
 
-        None if the log had no room, or the client has connected elsewhere since.
+        None if the log had no room, or if another connection of the client has taken or released the offset since.
         """
         offset = self._backend.query(session.shard, ResumePosition(session.web_client))
-        if offset is None or offset.sockets[-1] != session.socket_id.encode():
+        if offset is None or not offset.number or offset.sockets[-1] != session.socket_id.encode():
             return None
         self._numbers[session.shard] = max(offset.number, self._numbers.get(session.shard, 0))
         return offset
