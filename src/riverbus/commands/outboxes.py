@@ -98,9 +98,10 @@ class OutboxOutcome(NamedTuple):
 BATCH_CONFLICTS, BATCH_IS_NEW, BATCH_IS_REPEAT = range(3)  # the verdicts, which the running hash covers
 
 
-@_relay_command(
+@command(
     "bus.outbox|forget",
     Order.WRITE,
+    acts_as=("publish", "del"),
     subjects=lambda it: Subjects(channels=(it.outbox,)),
     log=104,
     level=OUTBOXES,

@@ -3,19 +3,25 @@
 An eviction may leave one eighth of the memory free, plus the size of one evicted key. Any additional free memory must
 be accounted for by the next few entries that contain clients' writes. Both the growth of keys and the size of the
 entries themselves count, because a replica requests memory for a write before it knows whether the write adds anything.
+For the same reason, a replica requests memory for each new element of a collection as if it could not be packed.
 
 The checker compares the sizes of all keys between entries, so it covers every command.
 """
 
 from __future__ import annotations
 
-from riverbus.commands import Evict
+from collections.abc import Sequence
+from typing import Any
+
+from riverbus._native import size_of
+from riverbus.commands import FACTS, Evict, Transaction
 from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.state.machine import StateMachine
 
 _FREE_PART = 8
 _ENTRIES_MAX = 3  # a leader that runs scripts may split the writes for which it has evicted
 _OPERATION_BYTES = 500  # about what a new key takes beside its strings
+_UNPACKED_BYTES = 64  # about what an unpacked element takes more than a packed one, for each of its strings
 
 
 class EvictionChecker:
@@ -39,7 +45,7 @@ class EvictionChecker:
             self._on_eviction(eviction, before, machine.store.memory_max - machine.store.memory_bytes)
         elif operations and type(operations[0]) is not Evict:
             growth = sum([max(0, size - before.get(name, 0)) for name, size in self._sizes.items()])
-            own_bytes = applied.size_bytes + _OPERATION_BYTES * len(operations)
+            own_bytes = applied.size_bytes + _OPERATION_BYTES * len(operations) + _unpacked_bytes(operations)
             given_up = max(0, self._memory_max - machine.store.memory_max)
             self._unused_bytes -= growth + own_bytes + given_up
             if any(batch.seq for batch in applied.results):  # the leader's own bookkeeping has sequence number 0
@@ -64,6 +70,12 @@ class EvictionChecker:
         store = machine.store
         self._memory_max = store.memory_max
         self._seen[machine.applied_index] = store.memory_max - store.memory_bytes, self._evicted_bytes
+
+
+def _unpacked_bytes(operations: Sequence[Any]) -> int:
+    commands = [each for it in operations for each in (it.commands if type(it) is Transaction else [it])]
+    writes = tuple(each for each in commands if type(each) in FACTS and FACTS[type(each)].changes_elements)
+    return size_of(writes, _UNPACKED_BYTES) - size_of(writes, 0)
 
 
 def _key_sizes(machine: StateMachine) -> dict[bytes, int]:

@@ -19,7 +19,7 @@ NEEDS = {
     "BUS.PUBLISHRUN s p 1 m": "publish",
     "BUS.OUTBOX PUBLISH s 1 t NEXT 0 0": "publish",
     "BUS.OUTBOX LIST": "publish",
-    "BUS.OUTBOX FORGET s": "publish",
+    "BUS.OUTBOX FORGET s": "publish del",
     "BUS.OUTBOX PROBLEM s text": "publish",
     "BUS.SUBSCRIBE s SINCE 0-0": SUBSCRIBING,
     "BUS.UNSUBSCRIBE s": "unsubscribe",
