@@ -119,8 +119,7 @@ print one line of JSON for each check, and `--only TEXT` to run a subset of the 
 
 You can run the suite against a live server. It takes a few seconds, uses unique names for its keys and channels, and
 deletes them afterward. The suite changes no settings unless you pass `--configure`, in which case it enables keyspace
-events and later restores the previous setting. The Pusher checks ban a made-up user, so the private subscribers that
-[have identified no user](taking-access-away.md#connections-that-have-identified-no-user) reconnect.
+events and later restores the previous setting.
 
 ## Redis' protocol
 

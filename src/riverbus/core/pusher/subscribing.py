@@ -251,14 +251,17 @@ def _join_after_read_index(session: WebSession) -> None:
 
 def after_read_index(session: WebSession, channels: Iterable[bytes], then: Callable[[], None]) -> None:
     """Calls `then` when the channels have all acknowledged events, or the client has left."""
-    backend = session.backend
-    shards = sorted({backend.shard_of(channel) for channel in channels})
+    _await_shards(session, sorted({session.backend.shard_of(channel) for channel in channels}), then)
 
-    def on_read_index(error: BusError | None) -> None:
+
+def _await_shards(session: WebSession, shards: list[int], then: Callable[[], None]) -> None:
+    backend = session.backend
+
+    def on_read_index(error: BusError | None) -> None:  # if it named itself, the session would be in a reference cycle
         if error is None or session.is_closed:
             then()
         else:
-            backend.schedule(backend.time() + _CHECK_AGAIN_S, partial(backend.await_read_index, shards, on_read_index))
+            backend.schedule(backend.time() + _CHECK_AGAIN_S, partial(_await_shards, session, shards, then))
 
     backend.await_read_index(shards, on_read_index)
 
