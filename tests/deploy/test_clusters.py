@@ -72,16 +72,18 @@ def check_what_the_page_shows(lan: Network, tool: str) -> None:
         assert re.sub(r"\d", "0", found) == re.sub(r"\d", "0", answer) + "\n"
 
 
-def check_browser(lan: Network, name: str, server: str, environment: dict[str, str] | None = None) -> None:
+def check_browser(
+    lan: Network, name: str, server: str, environment: dict[str, str] | None = None, key: str = "app-key"
+) -> None:
     program = Path(greeting.__file__).read_text()
-    command = ["python", "-c", program, f"{server}/app/app-key?protocol=7", "https://shop.example"]
+    command = ["python", "-c", program, f"{server}/app/{key}?protocol=7", "https://shop.example"]
     assert "pusher:connection_established" in lan.run(name, command, environment)
 
 
-def check_edge(lan: Network, name: str) -> None:
+def check_edge(lan: Network, name: str, key: str = "app-key") -> None:
     lan.run(name, ["python", "-c", KUBELET, READY])
     assert lan.run(name, ["riverbus", "log", "chat", "--url", f"{LOGIN}127.0.0.1:6380"]) == "hello\n"
-    check_browser(lan, name, "ws://127.0.0.1:6001")
+    check_browser(lan, name, "ws://127.0.0.1:6001", key=key)
 
 
 def nodes_with_edges() -> dict[str, Any]:
@@ -134,14 +136,15 @@ def test_the_cluster_of_the_compose_file_keeps_a_message_and_stops_when_it_is_to
             container = lan.start(name, command, {**image.environment(), **variables}, volumes)
             if "entrypoint" in service:
                 assert container.ended() == 0
+        key = (tmp_path / "settings/app-key").read_text()
         check_what_the_page_shows(lan, "docker compose")
         lan.run("node-2", ["python", "-c", KUBELET, READY])
         lan.run("node-2", image.health_check(), image.environment())
         for name in ("node-1", "node-2", "node-3"):
             (published, resp), (_, http) = (port.rsplit(":", 1) for port in services[name]["ports"])
             assert lan.run("settings", ["python", "-c", ADVERTISED, f"{LOGIN}{name}:{resp}"]) == published
-            check_browser(lan, "settings", f"ws://{name}:{http}")
-        check_edge(lan, "edge-2")
+            check_browser(lan, "settings", f"ws://{name}:{http}", key=key)
+        check_edge(lan, "edge-2", key)
         lan.run("edge-2", image.health_check(), image.environment())
         nodes = lan.containers[2:7]
         for node in nodes:  # at once, as `docker compose down` does it
