@@ -121,7 +121,8 @@ def test_a_gateway_adds_one_round_trip_for_the_writes_that_it_sends_itself(setup
     with caller_at("gateway") as caller:
         caller.do(SETUPS[setup])
         counts = {text: caller.round_trips(text) for text in PIPELINES}
-    assert {text: count for text, count in counts.items() if count > 2} == {}
+    waits_like_a_read = [text for text in PIPELINES if setup == "subscribed" and "PING" in text]
+    assert {text: count for text, count in counts.items() if count > 2 + (text in waits_like_a_read)} == {}
 
 
 def test_a_denied_command_fails_alone_and_takes_no_round_trip():

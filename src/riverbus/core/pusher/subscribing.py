@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -154,14 +155,28 @@ class Answer:
         session.registry.queue.spend(len(frame) // limits.KIB)  # a list of members may have megabytes
 
 
+@dataclass(slots=True)
+class _Start:
+    """Confirms a waiting subscription, and then the earlier requests for the channel that it has replaced."""
+
+    session: WebSession
+    wanted: Join
+    channel: bytes
+    then: Callable[[], None]
+    replaced: int
+
+    def __call__(self, past: Past) -> None:
+        confirm(self.session, self.wanted, self.channel, past, Answer({}))
+        for _ in range(self.replaced):
+            self.session.notify(SUCCEEDED, {}, self.wanted.channel)
+        self.then()
+
+
 def begin(session: WebSession, wanted: Join, channel: bytes, then: Callable[[], None] = lambda: None) -> None:
     """Subscribes a client that is allowed to, as soon as the history that it needs is available."""
-
-    def start(past: Past) -> None:
-        confirm(session, wanted, channel, past, Answer({}))
-        then()
-
-    with_history(session, wanted, channel, start)
+    _, earlier = session.joining.get(channel, (None, None))
+    replaced = earlier.replaced + 1 if isinstance(earlier, _Start) else 0
+    with_history(session, wanted, channel, _Start(session, wanted, channel, then, replaced))
 
 
 def with_history(session: WebSession, wanted: Join, channel: bytes, start: Callable[[Past], None]) -> None:
