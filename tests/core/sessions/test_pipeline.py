@@ -27,6 +27,7 @@ from riverbus.commands import (
     Unsubscribe,
     XLen,
     XRead,
+    count_of,
     stored_name,
 )
 from riverbus.messages import ID_MIN
@@ -70,6 +71,12 @@ class Model:
                 return [0]
         raise AssertionError(command)
 
+    def executes(self, queued: list[Command]) -> Any:
+        kinds, changes = set(map(type, queued)), {Subscribe, Unsubscribe}
+        if kinds & changes and kinds - changes - {Ping}:
+            return "EXECABORT"
+        return [reply for command in queued for reply in self.answers(command)]
+
 
 channels = st.sampled_from(CHANNELS[:2])  # of two shards; few, so that commands meet
 publishes = st.builds(lambda channel, count: publish(channel, *[b"x"] * count), channels, st.integers(1, 3))
@@ -86,10 +93,14 @@ sets = st.builds(lambda key, value: SetString(key, value), keys, st.binary(min_s
 gets = st.builds(lambda key: GetString(key), keys)
 others = st.one_of(st.builds(Ping, st.binary(min_size=1, max_size=3)), st.just(PubsubNumpat()))
 plain = st.one_of(publishes, reads, subscriptions, others, gets)
+transactions = [
+    *[st.lists(each, max_size=8) for each in (plain, publishes | reads | others | gets, subscriptions)],
+    st.lists(sets, min_size=1, max_size=3),
+]
 steps = st.one_of(
     st.tuples(st.just("send"), st.lists(st.one_of(plain, sets), max_size=8)),
     # With a write, EXEC is one operation, and what is no part of it is carried out behind it.
-    st.tuples(st.just("transaction"), st.lists(plain, max_size=8) | st.lists(sets, min_size=1, max_size=3)),
+    st.tuples(st.just("transaction"), st.one_of(transactions)),
     st.tuples(st.sampled_from(["commit", "commit one"]), st.integers(0, 1)),
     st.tuples(st.sampled_from(["reads", "questions", "turn"]), st.none()),
 )
@@ -112,8 +123,7 @@ def test_replies_are_those_of_a_server_that_does_one_thing_after_the_other(shape
                     expected += model.answers(command)
             case "transaction":
                 client.session.handle([Multi(), *what, Exec()])
-                replies = [reply for command in what for reply in model.answers(command)]
-                expected += [b"OK", *[b"QUEUED"] * len(replies), replies]
+                expected += [b"OK", *[b"QUEUED"] * sum(map(count_of, what)), model.executes(what)]
             case "commit":
                 node.commit(what % len(node.machines))
             case "commit one":
@@ -136,6 +146,8 @@ def _is_message(reply: Any) -> bool:
 
 def _comparable(reply: Any) -> Any:
     """XREAD's answer as: was there something."""
+    if isinstance(reply, Exception):
+        return str(reply).split()[0]
     if isinstance(reply, dict):
         return True
     if isinstance(reply, list) and reply[:1] not in ([b"subscribe"], [b"unsubscribe"]):
