@@ -70,6 +70,7 @@ class WebSocketClient(SimSocket):
         self._checker = owner.web_clients.world.gateway_checker
         self._opened_at = owner.clock.now
         self._received: dict[bytes, int] = {}  # by subscribed channel, with the app's prefix: the number of events
+        self._authorizing_at: float | None = None  # when it sent its first credential
         pusher = node.input().pusher
         # As runtime/pusher/connection.py does.
         encoders = encoders_for(owner.app, partial(id_writer, pusher, owner.app.id))
@@ -79,14 +80,18 @@ class WebSocketClient(SimSocket):
     def say(self, event: str, data: object, channel: str | None = None) -> None:
         text = msgspec.json.encode({"event": event, "data": data} | ({} if channel is None else {"channel": channel}))
         assert len(text) < 65_536
+        if self._authorizing_at is None and isinstance(data, dict) and data.get("auth"):
+            self._authorizing_at = self._owner.clock.now
         if event == "pusher:subscribe" and isinstance(data, dict):
             self._received.setdefault(self._owner.app.prefix + data["channel"].encode(), 0)
         elif event.startswith("client-") and channel is not None:
             self._checker.relayed.add(self._owner.app.prefix + channel.encode())
         self.send(bytes([_TEXT, 0x80 | 126]) + len(text).to_bytes(2) + bytes(4) + text)  # masked by zeros
 
-    def has_missed(self) -> bool:
-        """True if the client lacks events that it can no longer receive, which excuses the connection's end (G1)."""
+    def may_be_ended(self) -> bool:
+        """True if the client lacks events that it can no longer receive, or nobody could check its access (G1)."""
+        if self._authorizing_at is not None and self._checker.may_lack_lease(self.node, self._authorizing_at):
+            return True
         return self._checker.has_missed(self.node, self._opened_at, self._received, keeps_order=False)
 
     def write(self, data: bytes) -> None:
@@ -266,7 +271,7 @@ class PusherJs:
 
     def on_closed(self, socket: WebSocketClient) -> None:
         if self.socket is socket:
-            if not socket.has_lost_its_process and not socket.has_missed():
+            if not socket.has_lost_its_process and not socket.may_be_ended():
                 socket.node.on_sent_away(self.name, socket.sent_code)
             self._lose(0.0 if 4200 <= self._code < 4300 else 1.0)
 

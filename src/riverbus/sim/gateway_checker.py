@@ -79,6 +79,11 @@ class GatewayChecker:
         skipped = {each for each in received if self._skipped_at.get((server.id, each), -math.inf) >= since}
         return keeps_order and len(skipped | lacking.keys()) > 1 and (has_full_backlog or bool(skipped))
 
+    def may_lack_lease(self, server: SimProcess, asked_at: float) -> bool:
+        """True if the server has been in trouble since `asked_at`, and for as long as `limits.failover_wait` allows."""
+        troubled_s = self._world.calm.since_calm_s(server)
+        return troubled_s >= max(self._world.swarm.wait_s, self._world.clock.now - asked_at - IN_TIME_S)
+
     def _lacking(self, channel: bytes, since: float, received: Mapping[bytes, int]) -> list[_Logged]:
         logged = self._logged.get(channel, [])
         return logged[bisect_left(logged, since, key=attrgetter("at")) + received[channel] :]

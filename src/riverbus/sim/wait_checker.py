@@ -118,6 +118,9 @@ class HealthyPeriods:
             return 0.0
         return self._world.clock.now - max(self._disturbed_at, self._troubled_at.get(server.id, 0.0) + _POLL_S)
 
+    def since_calm_s(self, server: SimProcess) -> float:
+        return self._world.clock.now - self._calm_at.get(server.id, 0.0)
+
     def since_long_trouble_s(self, gateway: SimGateway) -> float:
         return self._world.clock.now - self._long_troubled_at.get(gateway.id, -1e9)
 
