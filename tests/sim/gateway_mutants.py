@@ -69,10 +69,13 @@ def number_taken_twice() -> Iterator[None]:
 def confirmed_before_the_home_watches() -> Iterator[None]:
     request = HomeLink.request
 
-    def hasty(home: HomeLink, asked: Any, kind: Any, done: Any, *more: Any) -> None:
-        done(None) if type(asked) is Sync else request(home, asked, kind, done, *more)
+    def hasty(home: HomeLink, asked: Any, kind: Any, done: Any, *more: Any, **options: Any) -> None:
+        done(None) if type(asked) is Sync else request(home, asked, kind, done, *more, **options)
 
-    with patch.object(HomeLink, "request", hasty):
+    with (
+        patch.object(HomeLink, "request", hasty),
+        patch.object(Gateway, "await_start_point", lambda _gateway, _shard, done: done(None)),
+    ):
         yield
 
 
