@@ -72,6 +72,15 @@ def test_a_durable_subscriber_begins_a_new_session_once_its_name_has_expired(bey
     assert len(names) == sessions
 
 
+def test_a_durable_subscriber_is_unconfirmed_until_it_has_subscribed_again():
+    """Otherwise C21 would count the messages of its previous connection as repeats."""
+    subscriber = DurableSubscriber(lone_node(), "d0", "news", has_pattern=False, twin=None)
+    subscriber.on_reply([b"subscribe", b"news", 1])
+    assert subscriber.is_confirmed
+    subscriber.on_closed()
+    assert not subscriber.is_confirmed
+
+
 def test_a_restored_history_has_what_a_twin_got_during_the_backup():
     """The backup may have the offset after it, so the message need not come again (C22)."""
     before = Event(1, 1, f"known{TWIN}0.1", "deliver", "news", "one")

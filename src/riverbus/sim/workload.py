@@ -340,8 +340,11 @@ class DurableSubscriber(ChannelSubscriber):
         self.name = name  # unchanged in a restored cluster, which has its offset
         self.now_and_then((3.0, 20.0), lambda: self.leave(vanishing=0.3))
 
-    def on_connected(self) -> None:
+    def on_closed(self) -> None:
         self.is_confirmed = False
+        super().on_closed()
+
+    def on_connected(self) -> None:
         if self._twin is not None:
             self.last_value = None
         name = self.channel.encode()
