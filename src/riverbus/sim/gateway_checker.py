@@ -80,9 +80,10 @@ class GatewayChecker:
         return keeps_order and len(skipped | lacking.keys()) > 1 and (has_full_backlog or bool(skipped))
 
     def may_lack_lease(self, server: SimProcess, asked_at: float) -> bool:
-        """True if the server has been in trouble since `asked_at`, and for as long as `limits.failover_wait` allows."""
-        troubled_s = self._world.calm.since_calm_s(server)
-        return troubled_s >= max(self._world.swarm.wait_s, self._world.clock.now - asked_at - IN_TIME_S)
+        """True if the server has been in trouble since `asked_at`, and for as long as a command would wait (P6)."""
+        world = self._world
+        wait_s = world.swarm.wait_s if world.waits.had_majority(server, asked_at) else limits.COMMAND_DEADLINE_S
+        return world.calm.since_calm_s(server) >= max(wait_s, world.clock.now - asked_at - IN_TIME_S)
 
     def _lacking(self, channel: bytes, since: float, received: Mapping[bytes, int]) -> list[_Logged]:
         logged = self._logged.get(channel, [])

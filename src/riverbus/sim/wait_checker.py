@@ -211,6 +211,11 @@ class WaitChecker:
     def may_lack_majority(self, server: SimProcess) -> bool:
         return self._world.clock.now - self._doubted_at.get(server.id, -math.inf) < 2 * _POLL_S
 
+    def had_majority(self, server: SimProcess, since: float) -> bool:
+        """True if the server has had a majority in reach since then, and for long enough before to know it."""
+        noticed_s = limits.EDGE_CUT_OFF_S if isinstance(server, SimGateway) else _SLACK_S
+        return self._doubted_at.get(server.id, -math.inf) < since - noticed_s
+
     def cut_off_s(self, node: SimProcess) -> float:
         """Returns for how long a node has certainly been without a majority."""
         return self._world.clock.now - self._cut_off_at.get(node.id, self._world.clock.now)
@@ -231,8 +236,7 @@ class WaitChecker:
         if not isinstance(reply, Exception) or not (error := str(reply)).startswith(("CLUSTERDOWN", "UNKNOWN")):
             return
         waited_s = self._world.clock.now - invoked
-        noticed_s = limits.EDGE_CUT_OFF_S if isinstance(server, SimGateway) else _SLACK_S
-        had_majority = self._doubted_at.get(server.id, -math.inf) < invoked - noticed_s
+        had_majority = self.had_majority(server, invoked)
         if had_majority and waited_s < self._wait_s - _POLL_S and not any(text in error for text in _NOT_OF_FAILOVERS):
             text = f"a command sent at {invoked:.3f} got {error!r} after {waited_s:.2f} s, with a majority in reach"
             self._world.noticed.append(Violation("P6", str(server), text))
