@@ -364,6 +364,14 @@ impl Channel {
         self.disk.as_ref().map(|disk| &disk.cold).filter(|cold| cold.count > 0)
     }
 
+    /// Notices a finished flush first, so that a probe asks for the same edition of pages as the entry that follows.
+    pub fn has_cold_now(&mut self) -> bool {
+        if let Some(disk) = &mut self.disk {
+            disk.settle();
+        }
+        self.cold().is_some()
+    }
+
     /// The id of the oldest message, or 0-0.
     fn first(&self, py: Python<'_>) -> PyResult<Id> {
         let head = self.head.unwrap_or_default();

@@ -203,7 +203,7 @@ impl ChannelStore {
             let name = name?.cast_into()?;
             match self.known(&name)? {
                 None if self.absent > 0 => unknown.append(name)?,
-                Some(found) if found.cast::<Channel>().is_ok_and(|it| it.borrow().cold().is_some()) => {
+                Some(found) if found.cast::<Channel>().is_ok_and(|it| it.borrow_mut().has_cold_now()) => {
                     cold.set_item(name, found)?
                 }
                 _ => {}

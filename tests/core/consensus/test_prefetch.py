@@ -104,6 +104,23 @@ def test_an_entry_waits_and_does_not_block(name):
     assert both.machine.catalog.archive.cached_bytes < 100_000
 
 
+def test_an_entry_does_not_block_when_it_meets_a_flush_after_deletions():
+    """A flush of deletions outdates the cached pages. The probe must notice that before the entry does."""
+    both = cold_replicas()
+    catalog = both.machine.catalog
+    both.do(2, c.XDel(b"jobs", (MessageId(1, 500),)))
+    catalog.begin_flush()
+    for _ in catalog.finish_flush(lambda job: job.run()):
+        pass
+    catalog.begin_flush()
+    data = entry_of(3, read_jobs(None, 5))
+    both.log.append(data)
+    while not both.prefetcher.is_ready(len(both.log), data):
+        both.jobs.pop().run()
+    both.prefetcher.apply(len(both.log), data, True)
+    assert both.volume.blocking_reads == 0
+
+
 def test_keys_that_expire_are_fetched_together():
     both, names = Replicas(), [b"%03d" % number for number in range(600)]
     both.do(1, *[each for name in names for each in (c.XAdd(name, BODY), c.Expire(name, 50, False))])
