@@ -141,16 +141,16 @@ class Visitor(AtGateway):
         connection, checker = self.connection, self.world.gateway_checker
         assert connection is not None
         verb, name = self.random.choice(((b"", _VISITED), (b"P", b"visit*"), (b"BUS.", _VISITED)))
-        self._visited = connection.node, connection.boot
+        self._visited: tuple[SimProcess, int] | None = connection.node, connection.boot
         checker.on_visit(*self._visited, is_over=False)
         self.send(command(verb + b"SUBSCRIBE", name))
 
         def end() -> None:
             if self.connection is connection:
-                checker.on_visit(*self._visited, is_over=True)
                 if self.random.random() < 0.5:
                     self.send(command(verb + b"UNSUBSCRIBE", name))
                 else:
+                    self._end_visit()
                     connection.hang_up()
                 self.world.clock.after(self.random.uniform(0.5, 8.0), go_on)
 
@@ -159,6 +159,19 @@ class Visitor(AtGateway):
                 self.leave()
 
         self.world.clock.after(self.random.uniform(0.0, 1.5), end)
+
+    def on_reply(self, reply: object) -> None:
+        """Ends the visit at the confirmation, because UNSUBSCRIBE first waits for earlier messages."""
+        if isinstance(reply, list) and reply[0].endswith(b"unsubscribe"):
+            self._end_visit()
+
+    def on_closed(self) -> None:
+        self._end_visit()
+
+    def _end_visit(self) -> None:
+        if self._visited is not None:
+            self.world.gateway_checker.on_visit(*self._visited, is_over=True)
+            self._visited = None
 
 
 class Host(Reconnecting):
