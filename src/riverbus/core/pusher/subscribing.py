@@ -156,7 +156,7 @@ class Answer:
 
 
 @dataclass(slots=True)
-class _Start:
+class _Confirmer:
     """Confirms a waiting subscription, and then the earlier requests for the channel that it has replaced."""
 
     session: WebSession
@@ -175,8 +175,8 @@ class _Start:
 def begin(session: WebSession, wanted: Join, channel: bytes, then: Callable[[], None] = lambda: None) -> None:
     """Subscribes a client that is allowed to, as soon as the history that it needs is available."""
     _, earlier = session.joining.get(channel, (None, None))
-    replaced = earlier.replaced + 1 if isinstance(earlier, _Start) else 0
-    with_history(session, wanted, channel, _Start(session, wanted, channel, then, replaced))
+    replaced = earlier.replaced + 1 if isinstance(earlier, _Confirmer) else 0
+    with_history(session, wanted, channel, _Confirmer(session, wanted, channel, then, replaced))
 
 
 def with_history(session: WebSession, wanted: Join, channel: bytes, start: Callable[[Past], None]) -> None:
