@@ -9,7 +9,7 @@ from contextlib import closing, nullcontext
 import httpx2
 import pytest
 
-from riverbus.runtime.clients.passive_checks import POLLED_S_MAX, POLLED_S_MIN, PortSwitch
+from riverbus.runtime.clients.passive_checks import POLLED_S_MAX, POLLED_S_MIN, Observation, PortSwitch, switch_ports
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.listening import listen_at_first
 from riverbus.runtime.pusher.drain import Period
@@ -39,6 +39,24 @@ async def test_a_port_that_refuses_connections_stays_reserved(is_chosen_by_syste
                 client.sendall(b"x")
                 assert accepted.recv(1) == b"x"
                 switch.set_refusing(False)
+
+
+@pytest.mark.linux
+async def test_a_port_reopens_only_when_every_worker_knows_of_the_recovery():
+    fit, unfit = Observation(is_proxied=True), Observation(is_proxied=True, is_unfit=True)
+    steps = [
+        (False, [fit, unfit], True),  # a single worker's trouble does not close the node's port
+        (True, [fit, unfit], False),
+        (False, [unfit, unfit], False),
+        (False, [fit, unfit], False),
+        (False, [fit, fit], True),
+    ]
+    listening = await listen_at_first(Address("127.0.0.1", 0))
+    with listening, closing(PortSwitch(listening, 8)) as switch:
+        port = listening.getsockname()[1]
+        for is_node_unfit, workers, is_open in steps:
+            switch_ports(is_node_unfit, workers, [switch], [])
+            assert is_listening(port) == is_open
 
 
 def make_unfit(front):

@@ -17,7 +17,7 @@ A fit process inspects at most one request per tick, so that it knows about its 
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from math import inf
 from typing import NamedTuple
 
@@ -39,10 +39,11 @@ _DEFAULT_PORTS = (80, 443)  # a Host header omits them
 
 
 class Observation(NamedTuple):
-    """What the recent requests of one process reveal about its HTTP port."""
+    """What the recent requests of one process reveal about its HTTP port, and how the process treats them."""
 
     is_proxied: bool = False
     is_polled: bool = False
+    is_unfit: bool = False  # the process would close a proxied request's connection
 
 
 class ProxyWatch:
@@ -102,12 +103,12 @@ class PortSwitch:
         self._socket = listening.dup()
         self._address = str(Address(*listening.getsockname()[:2]))
         self._backlog = backlog
-        self._is_refusing = False
+        self.is_refusing = False
         self._has_failed = False
 
     def set_refusing(self, must_refuse: bool) -> None:
         """Suspends or resumes listening. Idempotent. After a failure, the next call tries again."""
-        if must_refuse == self._is_refusing or self._socket.fileno() < 0:
+        if must_refuse == self.is_refusing or self._socket.fileno() < 0:
             return
         try:
             if not must_refuse:
@@ -121,20 +122,25 @@ class PortSwitch:
                 log.error("cannot suspend or resume listening", address=self._address, reason=str(error))
             self._has_failed = True
         else:
-            self._is_refusing, self._has_failed = must_refuse, False
+            self.is_refusing, self._has_failed = must_refuse, False
 
     def close(self) -> None:
         self._socket.close()
 
 
 def switch_ports(
-    is_unfit: bool, observations: Sequence[Observation], http: Iterable[PortSwitch], resp: Iterable[PortSwitch]
+    is_unfit: bool, observations: Sequence[Observation], http: Sequence[PortSwitch], resp: Sequence[PortSwitch]
 ) -> bool:
     """Makes the client ports refuse or accept connections, and returns True if the HTTP port should refuse them.
 
     `observations` come from the processes that serve the HTTP port. `resp` lists only Redis ports that expect the PROXY
     protocol, because nothing else reveals a balancer there.
+
+    Workers learn of their node's recovery a few ticks late. The ports stay closed until then, because a proxy cannot
+    retry a POST that a worker has dropped.
     """
+    if any(switch.is_refusing for switch in (*http, *resp)):
+        is_unfit = is_unfit or any(each.is_unfit for each in observations)
     must_signal = is_unfit and not any(each.is_polled for each in observations)
     refuses_http = must_signal and any(each.is_proxied for each in observations)
     for switch in resp:

@@ -265,7 +265,7 @@ class PusherServer:
     def on_tick(self, resp: Sequence[PortSwitch]) -> None:
         """Makes the HTTP port and the Redis ports in `resp` refuse or accept connections, as the fitness requires."""
         watch, is_unfit = self.proxy_watch, self.pusher.registry.listeners.are_unwanted
-        self.observation, watch.is_due = watch.observation, True
+        self.observation, watch.is_due = watch.observation._replace(is_unfit=is_unfit), True
         refuses = switch_ports(is_unfit, [self.observation], self.http.switches, resp)
         if refuses and not self._refuses_connections:
             self.http.close_idle()  # a proxy cannot retry a POST that it has sent on one of these connections
