@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from contextlib import closing, nullcontext
+from unittest.mock import Mock
 
 import httpx2
 import pytest
@@ -13,6 +14,8 @@ from riverbus.runtime.clients.passive_checks import POLLED_S_MAX, POLLED_S_MIN, 
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.listening import listen_at_first
 from riverbus.runtime.pusher.drain import Period
+from riverbus.runtime.workers.child import STALLED_TICKS, Child
+from riverbus.runtime.workers.control import Report
 from tests.kit.deadlines import within
 from tests.kit.ports import free_ports
 from tests.kit.proxies import is_listening
@@ -57,6 +60,18 @@ async def test_a_port_reopens_only_when_every_worker_knows_of_the_recovery():
         for is_node_unfit, workers, is_open in steps:
             switch_ports(is_node_unfit, workers, [switch], [])
             assert is_listening(port) == is_open
+
+
+async def test_a_stalled_worker_does_not_keep_the_ports_closed_to_the_other_workers(monkeypatch):
+    monkeypatch.setattr("riverbus.runtime.workers.child._start", Mock())
+    child = Child(1, Mock(), lambda: None)
+    with child.feed_socket:
+        child.report = Report(True, False, 0, 0, [], observation=Observation(is_proxied=True, is_unfit=True))
+        assert child.observation.is_unfit
+        for _ in range(STALLED_TICKS):
+            child.on_tick()
+        assert child.observation == Observation(is_proxied=True)
+        child.end()
 
 
 def make_unfit(front):

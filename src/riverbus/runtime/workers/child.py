@@ -18,7 +18,7 @@ from contextlib import ExitStack
 from riverbus import limits
 from riverbus.core.pusher.shared_limits import Pool
 from riverbus.runtime.clients.abandoned import AbandonedInput
-from riverbus.runtime.clients.passive_checks import PortSwitch
+from riverbus.runtime.clients.passive_checks import Observation, PortSwitch
 from riverbus.runtime.workers.control import Control, Deal, Message, News, Report
 
 DEALT_MAX = 64  # sockets on their way to a worker: a few turns' worth. Others wait in the listener's backlog
@@ -106,6 +106,12 @@ class Child:
         self._silent_ticks = self._waited_ticks = 0
         self._pool.share(self._account, report.rows)
         self._on_report()
+
+    @property
+    def observation(self) -> Observation:
+        """The last reported observation. A worker that gets no sockets cannot drop requests, so it is not unfit."""
+        reported = self.report.observation
+        return reported if self.is_serving else reported._replace(is_unfit=False)
 
     @property
     def has_news(self) -> bool:

@@ -197,7 +197,7 @@ class Workers:
                 warnings.setdefault(_MEMORY, f"at worker {child.number}, {child.report.shortage}")
         switch_ports(
             self._engine.registry.listeners.are_unwanted,
-            [child.report.observation for child in self._children.values()],
+            [child.observation for child in self._children.values()],
             [dealer.switch for dealer in self._dealers if dealer.is_http],
             [dealer.switch for dealer in self._dealers if not dealer.is_http and self._has_resp_balancers],
         )
