@@ -7,6 +7,7 @@ mod backlog;
 mod connection;
 mod fanout;
 mod flight;
+mod in_transit;
 mod line;
 mod read;
 mod split_dict;

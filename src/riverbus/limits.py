@@ -152,6 +152,7 @@ LAST_OUTPUT_BYTES_MAX = 96 * MIB  # unread output kept for all dropped clients, 
 READ_AHEAD_AFTER_S = 0.25  # a client that reads nothing for so long may be stuck in sending; above most round trips
 BEHIND_READ_BYTES = 256 * KIB  # read from a window for one lagging subscriber in one turn
 BEHIND_CURSORS_MAX = 16_384  # channels of its patterns in which one slow subscriber may lag; then it is disconnected
+BEHIND_REPORTED_S = 2  # a client is shown as behind if a message has waited so long, far more than a round trip
 BEHIND_VISITS_MAX = 256  # a slow subscriber is served in so many channels a turn: each costs some microseconds
 SESSION_READS_PENDING_MAX = 1024  # they share a read index, and take some 5 ms. OUTBOX_HIGH_BYTES bounds their replies
 RECEIVERS_CACHE_CHANNELS_MAX = 1024  # channels whose count of receivers by patterns is kept until a change

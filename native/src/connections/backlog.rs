@@ -11,10 +11,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
+use super::in_transit::Stamp;
+
 /// A block takes no further pieces beyond this cost, because a single span keeps the whole block in memory.
 const BLOCK_COST_MAX: usize = 64 << 10;
 /// The memory of a `bytes` object and of its place in a block, excluding its content.
-const PIECE_COST: usize = 64;
+const PIECE_COST: usize = 80;
 /// The memory of an empty block, and of a span with the spare capacity of its queue.
 const BLOCK_COST: usize = 128;
 const SPAN_COST: usize = 32;
@@ -24,13 +26,13 @@ const SUBCLASS_FACTOR: usize = 4;
 const PLACES_MAX: usize = 4096;
 
 struct Block {
-    pieces: Mutex<Vec<Py<PyBytes>>>,
+    pieces: Mutex<Vec<(Py<PyBytes>, Stamp)>>,
     cost: AtomicUsize,
     total: Arc<AtomicUsize>,
 }
 
 impl Block {
-    fn pieces(&self) -> MutexGuard<'_, Vec<Py<PyBytes>>> {
+    fn pieces(&self) -> MutexGuard<'_, Vec<(Py<PyBytes>, Stamp)>> {
         self.pieces.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -59,8 +61,9 @@ impl Span {
         Span { block, start: at, end: at + 1 }
     }
 
-    pub fn first(&self, py: Python<'_>) -> Py<PyBytes> {
-        self.block.pieces()[usize::from(self.start)].clone_ref(py)
+    pub fn first(&self, py: Python<'_>) -> (Py<PyBytes>, Stamp) {
+        let (piece, stamp) = &self.block.pieces()[usize::from(self.start)];
+        (piece.clone_ref(py), *stamp)
     }
 
     /// Removes the first piece. Returns false if no piece is left.
@@ -93,9 +96,9 @@ impl Backlog {
     }
 
     /// Stores a piece for a subscriber whose queue ends with `last`. Returns a new span, unless it has extended `last`.
-    pub fn add(&mut self, piece: &Bound<'_, PyBytes>, last: Option<&mut Span>) -> Option<Span> {
+    pub fn add(&mut self, piece: &Bound<'_, PyBytes>, stamp: Stamp, last: Option<&mut Span>) -> Option<Span> {
         let known = self.places.get(&piece.as_ptr().addr()).and_then(|(block, at)| Some((block.upgrade()?, *at)));
-        let (block, at) = known.unwrap_or_else(|| self.store(piece, last.as_deref()));
+        let (block, at) = known.unwrap_or_else(|| self.store(piece, stamp, last.as_deref()));
         match last {
             Some(span) if Arc::ptr_eq(&span.block, &block) && span.end == at => {
                 span.end += 1;
@@ -106,14 +109,14 @@ impl Backlog {
     }
 
     /// Appends a piece to the block that `last` ends, if possible, and otherwise to a new block.
-    fn store(&mut self, piece: &Bound<'_, PyBytes>, last: Option<&Span>) -> (Arc<Block>, u16) {
+    fn store(&mut self, piece: &Bound<'_, PyBytes>, stamp: Stamp, last: Option<&Span>) -> (Arc<Block>, u16) {
         let factor = if piece.is_exact_instance_of::<PyBytes>() { 1 } else { SUBCLASS_FACTOR };
         let cost = factor * (PIECE_COST + piece.as_bytes().len());
         let has_room = |span: &&Span| {
             usize::from(span.end) == span.block.pieces().len() && span.block.cost.load(Relaxed) + cost <= BLOCK_COST_MAX
         };
         let (block, at) = last.filter(has_room).map_or_else(|| (self.new_block(), 0), |it| (it.block.clone(), it.end));
-        block.pieces().push(piece.clone().unbind());
+        block.pieces().push((piece.clone().unbind(), stamp));
         block.charge(cost);
         if self.places.len() >= PLACES_MAX {
             self.places.clear();

@@ -8,6 +8,7 @@ use pyo3::{PyTraverseError, PyVisit, intern};
 
 use super::backlog::Span;
 use super::flight::Flight;
+use super::in_transit::{Clock, InTransit, Stamp};
 use super::line::Line;
 use super::turn::{Connections, Queue};
 use crate::values::add_to;
@@ -16,9 +17,20 @@ use crate::web::pings::with_pings;
 /// An item of a connection's output queue.
 pub enum Piece {
     Reply(Py<PyBytes>),
-    Messages(Py<PyBytes>),
+    Messages(Py<PyBytes>, Stamp),
     /// Messages for a subscriber that is behind (backlog.rs).
     Backlog(Span),
+}
+
+impl Piece {
+    /// Returns the first encoded messages, unless this is a reply.
+    fn first_messages(&self, py: Python<'_>) -> Option<(Py<PyBytes>, Stamp)> {
+        match self {
+            Piece::Reply(_) => None,
+            Piece::Messages(data, stamp) => Some((data.clone_ref(py), *stamp)),
+            Piece::Backlog(span) => Some(span.first(py)),
+        }
+    }
 }
 
 impl From<Py<PyBytes>> for Piece {
@@ -26,6 +38,9 @@ impl From<Py<PyBytes>> for Piece {
         Piece::Reply(reply)
     }
 }
+
+/// A piece that has left the queue, with its stamp unless it is a reply.
+type Popped<'py> = (Bound<'py, PyBytes>, Option<Stamp>);
 
 #[pyclass(subclass, module = "riverbus._native")]
 #[derive(Default)]
@@ -35,6 +50,9 @@ pub struct Connection {
     shared: Option<Py<Connections>>,
     /// Copied from `Limits`, so that a delivery need not borrow `shared`.
     take_bytes: usize,
+    clock: Clock,
+    in_transit: InTransit,
+    queued_messages: usize,
     bytes_since_ping: usize,
     #[pyo3(get)]
     message_bytes: usize,
@@ -156,38 +174,40 @@ impl Connection {
 
     /// Queues encoded messages. The caller has to `enqueue` the connection.
     #[inline]
-    pub fn add_messages(&mut self, data: &Bound<'_, PyBytes>) {
+    pub fn add_messages(&mut self, data: &Bound<'_, PyBytes>, messages: u32) {
+        let stamp = Stamp { time: self.clock.now(), messages };
         match self.shared.as_ref().filter(|_| self.is_behind()) {
-            None => self.line.deliver(Piece::Messages(data.clone().unbind())),
+            None => self.line.deliver(Piece::Messages(data.clone().unbind(), stamp)),
             Some(shared) => {
                 let last = match self.line.before_delivery() {
                     Some(Piece::Backlog(span)) => Some(span),
                     _ => None,
                 };
-                if let Some(span) = shared.borrow_mut(data.py()).backlog.add(data, last) {
+                if let Some(span) = shared.borrow_mut(data.py()).backlog.add(data, stamp, last) {
                     self.line.deliver(Piece::Backlog(span));
                 }
             }
         }
         self.message_bytes += data.as_bytes().len();
+        self.queued_messages += messages as usize;
     }
 
     /// Removes the next piece to write, given that the write has `taken` bytes of messages so far.
     ///
     /// A full socket is given no messages, and any other socket only `take_bytes`, because joining makes a copy. A
     /// piece that is larger than that is taken alone, even without replies, so that sockets can share the piece.
-    fn pop<'py>(&mut self, py: Python<'py>, taken: &mut usize, is_first: bool) -> Option<Bound<'py, PyBytes>> {
+    fn pop<'py>(&mut self, py: Python<'py>, taken: &mut usize, is_first: bool) -> Option<Popped<'py>> {
         let first = self.line.unsent.front_mut()?;
-        let data = match first {
+        let (data, stamp) = match first {
             Piece::Reply(_) if *taken > self.take_bytes => return None,
             Piece::Reply(reply) => {
                 let reply = reply.bind(py).clone();
                 self.line.pop(reply.as_bytes().len());
-                return Some(reply);
+                return Some((reply, None));
             }
-            Piece::Messages(data) => data.bind(py).clone(),
-            Piece::Backlog(span) => span.first(py).into_bound(py),
+            _ => first.first_messages(py)?,
         };
+        let data = data.into_bound(py);
         let size = data.as_bytes().len();
         if self.is_blocked || (!is_first && *taken + size > self.take_bytes) {
             return None;
@@ -198,7 +218,15 @@ impl Connection {
         }
         *taken += size;
         self.message_bytes -= size;
-        Some(data)
+        self.queued_messages -= stamp.messages as usize;
+        Some((data, Some(stamp)))
+    }
+
+    /// Asks the output how many bytes have arrived.
+    fn acknowledged_bytes(this: &Bound<'_, Self>) -> PyResult<usize> {
+        let py = this.py();
+        let output = this.borrow().output.as_ref().map(|output| output.bind(py).clone());
+        output.map_or(Ok(0), |output| output.call_method0(intern!(py, "acknowledged_bytes"))?.extract())
     }
 
     /// Returns the output with the ping frames that `ping_spacing_bytes` requires. Most writes need none.
@@ -219,14 +247,25 @@ impl Connection {
     pub fn take_with<'py>(this: &Bound<'py, Self>, joiner: &mut Joiner<'py>) -> PyResult<Bound<'py, PyBytes>> {
         let (py, mut connection) = (this.py(), this.borrow_mut());
         connection.is_dirty = false;
-        let (mut pieces, mut taken) = (Vec::new(), 0);
-        while let Some(mut piece) = connection.pop(py, &mut taken, pieces.is_empty()) {
+        if connection.in_transit.is_due() {
+            drop(connection);
+            let acknowledged = Self::acknowledged_bytes(this)?;
+            connection = this.borrow_mut();
+            connection.in_transit.acknowledge(acknowledged);
+        }
+        let (mut pieces, mut taken, start) = (Vec::new(), 0, connection.taken_bytes);
+        let mut end = start;
+        while let Some((mut piece, stamp)) = connection.pop(py, &mut taken, pieces.is_empty()) {
             if !piece.is_exact_instance_of::<PyBytes>() {
                 drop(connection);
                 let size = piece.as_bytes().len();
                 piece = this.call_method1(intern!(py, "own_part"), (piece,))?.cast_into()?;
                 taken += piece.as_bytes().len().saturating_sub(size);
                 connection = this.borrow_mut();
+            }
+            end += piece.as_bytes().len();
+            if let Some(stamp) = stamp {
+                connection.in_transit.add(stamp, end, piece.as_bytes().len());
             }
             pieces.push(piece);
         }
@@ -238,10 +277,15 @@ impl Connection {
         }
         drop(connection);
         let data = joiner.join(py, pieces)?;
-        let data = this.borrow_mut().space_pings(data, joiner);
+        connection = this.borrow_mut();
+        let data = connection.space_pings(data, joiner);
         let size = data.as_bytes().len();
-        this.borrow_mut().taken_bytes += size;
-        let traffic = this.borrow().traffic.as_ref().map(|traffic| traffic.bind(py).clone());
+        if start + size > end {
+            connection.in_transit.shift(start, start + size - end);
+        }
+        connection.taken_bytes += size;
+        let traffic = connection.traffic.as_ref().map(|traffic| traffic.bind(py).clone());
+        drop(connection);
         if let Some(traffic) = traffic {
             add_to(&traffic, intern!(py, "sent_bytes"), size)?;
         }
@@ -279,12 +323,14 @@ impl Connection {
 
     fn attach(&mut self, shared: Bound<'_, Connections>) {
         self.take_bytes = shared.borrow().limits.take_bytes;
+        self.clock = shared.borrow().clock.clone();
         self.shared = Some(shared.unbind());
     }
 
     fn drop_output(&mut self) {
         (self.is_closed, self.is_direct, self.line) = (true, false, Line::default());
-        (self.message_bytes, self.has_leftover) = (0, false);
+        (self.message_bytes, self.queued_messages, self.has_leftover) = (0, 0, false);
+        self.in_transit = InTransit::default();
     }
 
     // --- commands in flight
@@ -353,12 +399,24 @@ impl Connection {
         Self::write(this, |line| line.add_ahead(data.unbind().into(), bytes));
     }
 
-    fn deliver(this: &Bound<'_, Self>, data: Bound<'_, PyBytes>) {
+    #[pyo3(signature = (data, messages = 1))]
+    fn deliver(this: &Bound<'_, Self>, data: Bound<'_, PyBytes>, messages: u32) {
         let mut connection = this.borrow_mut();
         if !connection.is_closed {
-            connection.add_messages(&data);
+            connection.add_messages(&data, messages);
             connection.enqueue(this, Queue::Replied);
         }
+    }
+
+    fn unconfirmed_messages(this: &Bound<'_, Self>) -> PyResult<Option<(f64, usize)>> {
+        let acknowledged = Self::acknowledged_bytes(this)?;
+        let mut connection = this.borrow_mut();
+        let queued = connection.queued_messages;
+        Ok(match connection.in_transit.after(acknowledged) {
+            Some((time, written)) => Some((time, written + queued)),
+            None if queued == 0 => None,
+            None => connection.line.pieces().find_map(|it| it.first_messages(this.py())).map(|it| (it.1.time, queued)),
+        })
     }
 
     #[getter]

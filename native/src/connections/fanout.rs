@@ -27,8 +27,8 @@ const PIECE_BYTES: usize = 64 << 10;
 type Value<'py> = Bound<'py, PyAny>;
 /// Payloads with consecutive ids, and the first of those.
 type Span = (Id, Py<PyList>);
-/// A connection, and the pieces that Python has to decide about.
-type Undelivered<'py> = (Bound<'py, Connection>, Vec<Bound<'py, PyBytes>>);
+/// A connection, and the pieces that Python has to decide about, each with its number of messages.
+type Undelivered<'py> = (Bound<'py, Connection>, Vec<(Bound<'py, PyBytes>, u32)>);
 
 struct Joined {
     channel: Py<PyBytes>,
@@ -146,11 +146,12 @@ impl<'py> Delivery<'_, 'py> {
         for group in &self.subscribers.borrow().groups {
             let encode = |(first, payloads): &(Value<'py>, Bound<'py, PyList>)| {
                 let arguments = (&space, &self.run.channel, &pattern, first, payloads);
-                Ok(group.encoder.bind(py).call_method1(intern!(py, "deliver"), arguments)?.cast_into::<PyBytes>()?)
+                let piece = group.encoder.bind(py).call_method1(intern!(py, "deliver"), arguments)?;
+                Ok((piece.cast_into::<PyBytes>()?, payloads.len() as u32))
             };
             let pieces = parts.iter().map(encode).collect::<PyResult<Vec<_>>>()?;
             if is_pattern {
-                let size: usize = pieces.iter().map(|piece| piece.as_bytes().len()).sum();
+                let size: usize = pieces.iter().map(|(piece, _)| piece.as_bytes().len()).sum();
                 self.fanout.borrow_mut().pattern_room -= size as isize;
             }
             for (member, _) in group.members.bind(py) {
@@ -159,7 +160,7 @@ impl<'py> Delivery<'_, 'py> {
                 match (connection.is_closed, connection.is_lagging || connection.is_backlog_full(py)) {
                     (true, _) => {}
                     (_, true) => lagging.push((member.clone(), pieces.clone())),
-                    (_, false) => pieces.iter().for_each(|piece| connection.add_messages(piece)),
+                    (_, false) => pieces.iter().for_each(|(piece, messages)| connection.add_messages(piece, *messages)),
                 }
                 if !connection.is_blocked {
                     connection.enqueue(&member, Queue::Receivers);

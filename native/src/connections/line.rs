@@ -89,6 +89,11 @@ impl<T> Line<T> {
         }
     }
 
+    /// All pieces in their order, including those that wait behind an unknown reply.
+    pub fn pieces(&self) -> impl Iterator<Item = &T> {
+        self.unsent.iter().chain(self.slots.iter().flat_map(|slot| &slot.pieces))
+    }
+
     /// A reply that precedes all that wait.
     pub fn add_ahead(&mut self, piece: T, bytes: usize) {
         self.unsent.push_back(piece);

@@ -10,6 +10,7 @@ use pyo3::{PyTraverseError, PyVisit, intern};
 use super::backlog::Backlog;
 use super::connection::{Connection, Joiner};
 use super::flight::WRITE;
+use super::in_transit::Clock;
 use super::tickets::{Ticket, Tickets};
 use crate::sizes::size_of;
 
@@ -105,6 +106,7 @@ pub struct Connections {
     pub limits: Limits,
     pub queues: [VecDeque<Py<Connection>>; 2],
     pub backlog: Backlog,
+    pub clock: Clock,
     #[pyo3(get, set)]
     pub subscriber_bytes_max: usize,
     kinds: std::sync::Arc<Kinds>,
@@ -138,8 +140,8 @@ fn room_of(connection: &Connection, limits: &Limits) -> (usize, usize) {
 impl Connections {
     #[new]
     fn new(limits: Limits) -> Self {
-        let (queues, backlog, kinds) = Default::default();
-        Connections { limits, queues, backlog, subscriber_bytes_max: 0, kinds }
+        let (queues, backlog, clock, kinds) = Default::default();
+        Connections { limits, queues, backlog, clock, subscriber_bytes_max: 0, kinds }
     }
 
     fn set_kinds(
@@ -253,6 +255,11 @@ impl Connections {
     #[getter]
     fn backlog_bytes(&self) -> usize {
         self.backlog.bytes()
+    }
+
+    #[setter]
+    fn set_time(&self, time: f64) {
+        self.clock.set(time);
     }
 
     #[getter]

@@ -184,6 +184,10 @@ impl Socket {
         self.stream.acknowledged_bytes()
     }
 
+    fn restart_count(&mut self) {
+        self.stream.restart_count();
+    }
+
     fn is_closing(&self) -> bool {
         self.phase != Phase::Open
     }

@@ -34,7 +34,9 @@ pub struct Stream {
     pub shared: Option<SharedOutput>,
     sending: Sending,
     sent: u64,         // bytes that the kernel took
-    acknowledged: u64, // of those that were written here, so before encryption
+    written: u64,      // bytes that were written here, so before encryption
+    acknowledged: u64, // of `written`
+    uncounted: u64,    // the part of `written` that precedes `restart_count`
     /// False if the next read would block.
     pub is_readable: bool,
     /// The client's FIN waits behind the data. No further event will announce it.
@@ -63,7 +65,9 @@ impl Stream {
             shared: None,
             sending: Sending::Open,
             sent: 0,
+            written: 0,
             acknowledged: 0,
+            uncounted: 0,
             is_readable: false,
             is_hung_up: false,
             has_input_ended: false,
@@ -116,6 +120,7 @@ impl Stream {
         if self.sending != Sending::Open || self.is_broken {
             return None;
         }
+        self.written += data.len() as u64;
         if self.tls.is_none() {
             return Some(data);
         }
@@ -236,7 +241,12 @@ impl Stream {
             let count = self.tls.as_mut().map_or(arrived, |tls| tls.cleartext_bytes_within(arrived));
             self.acknowledged = self.acknowledged.max(count);
         }
-        self.acknowledged
+        self.acknowledged.saturating_sub(self.uncounted)
+    }
+
+    /// Excludes everything that has been written so far from `acknowledged_bytes`.
+    pub fn restart_count(&mut self) {
+        self.uncounted = self.written;
     }
 
     /// Drops what waits. The connection closes when the caller drops the socket.

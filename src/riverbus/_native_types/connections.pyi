@@ -64,8 +64,13 @@ class Connection:
         """A reply that is known at once."""
     def add_ahead(self, data: bytes) -> None:
         """A reply that precedes all that wait."""
-    def deliver(self, data: bytes) -> None:
-        """A message. It waits for no reply that is unknown, unless a known one does."""
+    def deliver(self, data: bytes, messages: int = 1) -> None:
+        """Queues encoded messages. They wait for no reply that is unknown, unless a known one does."""
+    def unconfirmed_messages(self) -> tuple[float, int] | None:
+        """Describes the messages, written or not, that the client's machine has not acknowledged, if there are any.
+
+        Returns the `Connections.time` at which the oldest of them was queued, and their number.
+        """
     def mark_dirty(self) -> None: ...
     def take(self) -> bytes:
         """The output for one write. A piece of a subclass of bytes passes the connection's `own_part`.
@@ -165,6 +170,7 @@ class Connections:
     receivers: int  # how many have messages to write
     backlog_bytes: int  # the memory of the messages that wait for slow subscribers, each message counted once
     subscriber_bytes_max: int  # see `Connection.is_backlog_full`
+    time: float  # write-only: the monotonic time with which newly queued messages are stamped
     def __new__(cls, limits: object) -> Connections: ...
     def set_kinds(
         self,

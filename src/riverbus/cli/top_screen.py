@@ -21,7 +21,7 @@ from riverbus.cli import output
 from riverbus.console.detectors import span
 from riverbus.console.facts import Facts, Machine
 from riverbus.console.headroom import gauges
-from riverbus.core.sessions.clients import ClientReport
+from riverbus.core.sessions.clients import ClientReport, Lateness, urgency
 
 SORTS = ("bytes", "messages", "name")
 _UNITS = ((1e12, "T"), (1e9, "G"), (1e6, "M"), (1e3, "k"))
@@ -254,16 +254,18 @@ def _groups(facts: Facts) -> list[Row]:
 
 def _late(facts: Facts) -> list[Row]:
     """The rows of late subscribers. The one that has least time left comes first."""
-    found = [(each.late.left_s, each, each.late) for some in facts.late.values() for each in some if each.late]
-    found.sort(key=lambda row: float("inf") if row[0] is None else row[0])
+    found = sorted([each for some in facts.late.values() for each in some if each.late], key=urgency)
     return [
-        Row((f"{who.name or who.address} {late.channel}", span(late.late_s), _loses(left)), who, who.address)
-        for left, who, late in found
+        Row((f"{who.name or who.address} {late.channel}".strip(), span(late.late_s), _loses(late)), who, who.address)
+        for who in found
+        if (late := who.late)
     ]
 
 
-def _loses(left_s: float | None) -> str:
-    return "never" if left_s is None else span(left_s) if left_s else "now"
+def _loses(late: Lateness) -> str:
+    if late.left_s is None:
+        return "never" if late.channel else "not yet"
+    return span(late.left_s) if late.left_s else "now"
 
 
 def _who(client: ClientReport) -> str:

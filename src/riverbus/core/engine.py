@@ -253,7 +253,7 @@ class Engine(CoreBase):
         if not -limits.CLOCK_STEP_MS <= moved_ms <= limits.CLOCK_STEP_MS:
             self.clocks.on_set()
         timers.wall_micros = wall_micros
-        self.registry.journal.time = now
+        self.registry.set_time(now)
         if has_gap:
             self.clocks.on_gap()
         if now >= self.registry.access_lease.check_at:

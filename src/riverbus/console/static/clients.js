@@ -9,6 +9,9 @@ import { link, say } from './page.js'
 
 const SORTS = { delivered_bytes: 'most received', published_bytes: 'most published', unread_bytes: 'most unread', late: 'lagging' }
 
+/** Sorts by the time until a client loses messages, and then by the age of its oldest unread message. */
+const byUrgency = ({ late: a }, { late: b }) => (a.left_s ?? Infinity) - (b.left_s ?? Infinity) || b.late_s - a.late_s
+
 export function clients(page) {
   let { match = '', sort = 'delivered_bytes' } = page.given
   let found = null
@@ -18,8 +21,7 @@ export function clients(page) {
     const asked = { ...(match && { match }), ...(sort === 'late' ? { late: 1 } : { sort }), limit: 100 }
     const { nodes, silent } = await page.ask('api/clients', asked)
     const all = Object.entries(nodes).flatMap(([node, report]) => report.clients.map((client) => ({ ...client, node })))
-    const weight = sort === 'late' ? (client) => -(client.late?.left_s ?? Infinity) : (client) => client[sort]
-    found = { silent, clients: all.sort((a, b) => weight(b) - weight(a)), count: Object.values(nodes).reduce((sum, report) => sum + report.count, 0) }
+    found = { silent, clients: all.sort(sort === 'late' ? byUrgency : (a, b) => b[sort] - a[sort]), count: Object.values(nodes).reduce((sum, report) => sum + report.count, 0) }
     draw()
   }
   function change(wait) {
@@ -47,7 +49,7 @@ export function clients(page) {
         h('select', { 'aria-label': 'Sort order', value: sort, onchange: (event) => { sort = event.target.value; change(0) } },
           Object.entries(SORTS).map(([value, name]) => h('option', { value }, name)))),
       found && h('p', { class: 'soft' }, summary(found, match, sort)),
-      found && h('div', { class: 'rows clients' }, found.clients.slice(0, 200).map((client) => row(client, disconnect))))
+      found && h('div', { class: 'rows clients' }, found.clients.map((client) => row(client, disconnect))))
   }
 
   draw()
@@ -65,8 +67,8 @@ const row = (client, disconnect) => h('div', { class: 'row', key: `${client.node
   h('span', {}, client.subscriptions ? [`${many(client.subscriptions, 'subscription')}`, h('small', {}, client.channels.map((channel) =>
     h('a', { key: channel, href: link('channel', { channel }) }, channel)))] : ''),
   h('span', {}, `receives ${bytes(client.delivered_bytes)}/s`, h('small', {}, client.published ? `publishes ${rate(client.published)} messages/s` : '')),
-  h('span', { class: 'when' }, client.late && lateness(client.late)),
+  h('span', { class: 'when' }, client.late && lateness(client.late, client.unread_bytes)),
   h('button', { type: 'button', class: 'plain', 'aria-label': `Disconnect ${client.name || client.address}`, onclick: () => disconnect(client) }, 'Disconnect'))
 
-const lateness = ({ channel, late_s: late, left_s: left }) => h('span', { class: 'bad' }, `${duration(late * 1000)} behind`,
-  h('small', {}, `in ${channel}`, left !== null && (left ? `, and may lose messages in ${duration(left * 1000)} unless it catches up` : ', and is losing messages')))
+const lateness = ({ channel, late_s: late, left_s: left }, unread) => h('span', { class: 'bad' }, `${duration(late * 1000)} behind`,
+  h('small', {}, `${bytes(unread)} unread`, channel && `, with more in the history of ${channel}`, left !== null && (left ? `, and may lose messages in ${duration(left * 1000)} unless it catches up` : ', and is losing messages')))

@@ -48,6 +48,8 @@ if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Subscriber
     from riverbus.core.ports.interfaces import ReadResult
 
+type Pieces = Sequence[tuple[bytes, int]]  # encoded messages, each piece with its number of messages
+
 KINDS = {
     "channel": 1 << Kind.PUBLISH,
     "pattern": 1 << Kind.PUBLISH,
@@ -102,7 +104,7 @@ class CatchUp:
         """True if the subscriber's patterns lag in more channels than BEHIND_CURSORS_MAX allows."""
         return self._pattern_cursors > limits.BEHIND_CURSORS_MAX
 
-    def on_hit(self, key: Key, first: MessageId, last: MessageId, pieces: Sequence[bytes]) -> bool:
+    def on_hit(self, key: Key, first: MessageId, last: MessageId, pieces: Pieces) -> bool:
         """Delivers the live messages from `first` to `last`, or leaves them for a cursor. Returns True if delivered."""
         session = self._session
         if session.is_closed or key in self._cursors:
@@ -117,14 +119,14 @@ class CatchUp:
                 session.want_turn()
         return self.offer(key, pieces)
 
-    def offer(self, key: Key, pieces: Sequence[bytes]) -> bool:
+    def offer(self, key: Key, pieces: Pieces) -> bool:
         """Delivers the encoded messages and returns True, unless the backlog is full or the subscriber is cut off."""
         session = self._session
         self._keep_order(key)
         if session.is_backlog_full or session.is_cut_off:
             return False
-        for piece in pieces:
-            session.deliver(piece)
+        for piece, messages in pieces:
+            session.deliver(piece, messages)
         return True
 
     def _keep_order(self, key: Key) -> None:
@@ -244,7 +246,7 @@ class CatchUp:
         del self._cursors[key]
         size = 0
         for _, first, payloads in result.runs:
-            session.deliver(session.encoder.deliver(space, channel, pattern, first, payloads))
+            session.deliver(session.encoder.deliver(space, channel, pattern, first, payloads), len(payloads))
             session.counters.delivered_messages += len(payloads)
             size += sum(map(len, payloads))
         in_future = self._in_future.pop(key, None)

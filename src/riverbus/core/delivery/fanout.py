@@ -36,6 +36,7 @@ from riverbus.limits import PATTERN_BYTES_PER_TURN, PATTERN_CACHE_CHANNELS_MAX, 
 from riverbus.messages import PUBLISH, SPUBLISH, MessageId
 
 if TYPE_CHECKING:
+    from riverbus.core.delivery.catch_up import Pieces
     from riverbus.core.delivery.subscriber import Subscriber
 
 DELIVERED = 1 << PUBLISH | 1 << SPUBLISH  # the mask of message kinds that subscribers receive
@@ -219,7 +220,7 @@ class Fanout(FanoutBase):
 
     def settle(
         self,
-        lagging: list[tuple[Subscriber, list[bytes]]],
+        lagging: list[tuple[Subscriber, Pieces]],
         key: Key,
         first: MessageId,
         last: MessageId,

@@ -79,6 +79,12 @@ class Delivery:
         self.watcher: Watcher | None = None
         self._is_turn_asked = False
 
+    def set_time(self, now: float) -> None:
+        """Sets the monotonic time for the journal, and for the messages that are queued from now on."""
+        self.journal.time = now
+        if not self.fanout.holds_run:  # a message must not be stamped later than its entry in the journal
+            self.connections.time = now
+
     def stop_scripts(self, functions: bool = False) -> bool:
         """Aborts the scripts or, with `functions`, the functions running here. Returns False if there are none."""
         return False
@@ -266,7 +272,7 @@ class Subscriber(Connection):
         is_known = self.is_subscriber or (self._party is not None and self.output.acknowledged_bytes() > 0)
         party = self.party
         if is_known:
-            party.unconfirmed, party.encoder = self.unconfirmed_bytes, self.encoder
+            party.unconfirmed = self.unconfirmed_messages()
         party.ended = self.registry.journal.moment
         self.registry.journal.note(party)
 
@@ -525,6 +531,17 @@ class Subscriber(Connection):
         """The bytes of output, sent or not, that the client's machine is not known to have received."""
         under_way = max(0, self.taken_bytes - self.output.acknowledged_bytes())
         return under_way + self.output_bytes
+
+    @property
+    def behind_s(self) -> float:
+        """The time for which the oldest message that the client's machine has not acknowledged has been queued."""
+        unconfirmed = self.unconfirmed_messages()
+        return 0.0 if unconfirmed is None else self.backend.time() - unconfirmed[0]
+
+    @property
+    def is_late(self) -> bool:
+        """True if the client has yet to receive messages from the history, or messages that were queued long ago."""
+        return (self.catch_up is not None and self.catch_up.has_work) or self.behind_s >= limits.BEHIND_REPORTED_S
 
     @property
     def manner(self) -> tuple[str, float]:

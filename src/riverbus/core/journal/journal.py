@@ -27,7 +27,6 @@ import msgspec
 
 from riverbus.commands import PartialAnswers, ScriptAnswers, ScriptCalls
 from riverbus.core.journal.web_refusals import WebRefusals
-from riverbus.core.ports.interfaces import ReplyEncoder
 from riverbus.core.ports.results import AppliedEntry, BatchResult
 from riverbus.core.ports.writes import Write
 from riverbus.limits import JOURNAL_PAGE_BYTES, JOURNAL_REFUSALS_MAX
@@ -171,8 +170,7 @@ class Party(msgspec.Struct, eq=False):
     user: str = ""
     ended: int | None = None  # the moment
     why: str = ""  # the reason of a counter, if this node has ended it
-    unconfirmed: int = 0  # at its end: bytes that were handed to its socket, and that its machine had not confirmed
-    encoder: ReplyEncoder | None = None
+    unconfirmed: tuple[float, int] | None = None  # `Connection.unconfirmed_messages` at its end
     handed_over: int | None = None  # the moment at which its subscriptions went from its gateway to its proxy
 
     @property

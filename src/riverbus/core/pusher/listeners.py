@@ -344,13 +344,13 @@ class WebListener(WebSession):
             self.catch_up = _CatchUp(self)
         return super().need_catch_up()
 
-    def deliver(self, data: bytes) -> None:
+    def deliver(self, data: bytes, messages: int = 1) -> None:
         """Adds events to the output, and notes that they may be out of the log's order.
 
         Only cursors call this, and the fan-out for a session that lags. Other deliveries never leave the crate.
         """
         self._late_at = self.complete_takes
-        super().deliver(data)
+        super().deliver(data, messages)
 
     def own_part(self, frames: bytes) -> bytes:
         """Returns shared output with this reader's ids, and advances its position.

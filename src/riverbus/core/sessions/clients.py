@@ -15,7 +15,8 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from heapq import nlargest
 from itertools import islice
-from operator import attrgetter
+from math import inf
+from operator import attrgetter, itemgetter
 from typing import Any, NamedTuple, Protocol
 
 import msgspec
@@ -40,7 +41,7 @@ from riverbus.core.model.counters import CLIENT_KILLED
 from riverbus.core.model.membership import name_of
 from riverbus.core.model.rules import ChannelRule
 from riverbus.core.ports.queries import SubscriberLag
-from riverbus.limits import SUBSCRIBERS_SHOWN_MAX
+from riverbus.limits import BEHIND_REPORTED_S, SUBSCRIBERS_SHOWN_MAX
 from riverbus.messages import MessageId
 from riverbus.quoting import echoed
 
@@ -49,12 +50,12 @@ _CHANNELS_SHOWN = 5
 
 
 class Lateness(msgspec.Struct, frozen=True):
-    """How far a subscriber is behind, in the channel where it is furthest behind."""
+    """How far a subscriber is behind. Its oldest unread messages wait in its output, and later ones in the history."""
 
-    channel: str
-    late_s: float  # the age of the first message that it has not got
-    left_s: float | None  # in so many seconds it begins to lose messages, if it reads none. None: never
-    channels: int  # the number of channels in which it is behind
+    channel: str  # where it is furthest behind in the history; empty if all unread messages are in its output
+    late_s: float  # the age of its oldest unread message
+    left_s: float | None  # in so many seconds it begins to lose messages, if it reads none. None: not foreseeable
+    channels: int  # the number of channels whose history it has to read
 
 
 class ClientReport(msgspec.Struct, frozen=True):
@@ -75,7 +76,7 @@ class ClientReport(msgspec.Struct, frozen=True):
     published: float  # messages
     published_bytes: float
     delivered_bytes: float
-    unread_bytes: int
+    unread_bytes: int  # the output that its machine has not acknowledged, without what waits in the history
     late: Lateness | None
     gateway: str = ""  # the worker or edge that it is connected to
 
@@ -129,7 +130,7 @@ class Listeners(msgspec.Struct):
 
 
 class _Row(msgspec.Struct, rename={"lag": "place"}):
-    client: ClientReport  # without `late`
+    client: ClientReport  # its `late` covers only the output
     lag: tuple[bytes, MessageId, int] | None  # the channel where it is furthest behind, its cursor, and in how many
 
 
@@ -161,11 +162,11 @@ _SORTS: dict[str, Callable[[_Rated], float]] = {
     "published": lambda rated: rated.published,
     "published_bytes": lambda rated: rated.published_bytes,
     "delivered_bytes": lambda rated: rated.delivered_bytes,
-    "unread_bytes": lambda rated: rated.client.output.unsent_bytes() + rated.client.message_bytes,
+    "unread_bytes": lambda rated: rated.client.unconfirmed_bytes,
 }
 _LISTS: dict[str, tuple[str, Callable[[_Rated], object]]] = {  # by what each is sorted, and who is in it
     **{sort: (sort, lambda _: True) for sort in _SORTS},
-    "late": ("unread_bytes", lambda rated: rated.client.catch_up is not None and rated.client.catch_up.has_work),
+    "late": ("unread_bytes", lambda rated: rated.client.is_late),
     "publishers": ("published_bytes", lambda rated: rated.published),
     "subscribers": ("delivered_bytes", lambda rated: rated.delivered_bytes and rated.client.is_subscriber),
 }
@@ -221,7 +222,7 @@ class Clients:
             [found] = yield from self._find(_Wanted(["late"], ROWS_MAX, match))
             late = [client for client in (yield from self._shown(found.rows)) if client.late is not None]
             count = found.count - (len(found.rows) - len(late))
-            return {"count": count, "clients": sorted(late, key=_left_s)[:limit]}
+            return {"count": count, "clients": sorted(late, key=urgency)[:limit]}
         [found] = yield from self._find(_Wanted([sort], limit, match))
         return {"count": found.count, "clients": (yield from self._shown(found.rows[:limit]))}
 
@@ -345,9 +346,13 @@ class Clients:
         lists = []
         for name in wanted.lists:
             sort, belongs = _LISTS[name]
-            some = [each for each in rated if not each.client.is_closed and belongs(each)]
+            some = []
+            for each in rated:
+                if not each.client.is_closed and belongs(each):
+                    some.append((_SORTS[sort](each), each))
+                yield 2  # either function may ask the client's socket
             lists.append(found := _Found(len(some), []))
-            for each in nlargest(wanted.limit, some, key=_SORTS[sort]):
+            for _, each in nlargest(wanted.limit, some, key=itemgetter(0)):
                 if not each.client.is_closed:
                     found.rows.append(self._row(each))
                 yield 20
@@ -358,6 +363,8 @@ class Clients:
         found = []
         for row in rows:
             late = row.lag and (yield from fetching(self._node.reads.volume, partial(self._lateness, *row.lag)))
+            if late and row.client.late:
+                late = replace(late, late_s=max(late.late_s, row.client.late.late_s))
             found.append(replace(row.client, late=late) if late else row.client)
             yield 20
         return found
@@ -365,6 +372,7 @@ class Clients:
     def _row(self, rated: _Rated) -> _Row:
         client, party = rated.client, rated.client.party
         library, idle_s = client.manner
+        behind_s = client.behind_s
         names = [name for held in client.subscribed.values() for name in islice(held, _CHANNELS_SHOWN)]
         report = ClientReport(
             id=party.shown_id,
@@ -379,8 +387,8 @@ class Clients:
             published=round(rated.published, 1),
             published_bytes=round(rated.published_bytes),
             delivered_bytes=round(rated.delivered_bytes),
-            unread_bytes=client.output.unsent_bytes() + client.message_bytes,
-            late=None,
+            unread_bytes=client.unconfirmed_bytes,
+            late=Lateness("", round(behind_s, 3), None, 0) if behind_s >= BEHIND_REPORTED_S else None,
         )
         if (catch_up := client.catch_up) is None or (oldest := catch_up.oldest()) is None:
             return _Row(report, None)
@@ -408,13 +416,14 @@ def _listeners_here(node: Delivery, channel: bytes) -> Listeners:
         found.count += len(members)
         for it in islice(members, SUBSCRIBERS_SHOWN_MAX - len(found.some)):
             who = it.party.shown_id, text_of(it.name), it.address, shown(it.user)
-            is_behind = it.catch_up is not None and not it.catch_up.is_empty
-            found.some.append(Listener(*who, space, None if pattern is None else text_of(pattern), is_behind))
+            found.some.append(Listener(*who, space, None if pattern is None else text_of(pattern), it.is_late))
     return found
 
 
-def _left_s(client: ClientReport) -> float:
-    return float("inf") if client.late is None or client.late.left_s is None else client.late.left_s
+def urgency(client: ClientReport) -> tuple[float, float]:
+    """Sorts late clients by the time until they lose messages, and then by the age of their oldest unread message."""
+    assert client.late is not None
+    return inf if client.late.left_s is None else client.late.left_s, -client.late.late_s
 
 
 def _matches(client: Subscriber, text: str) -> bool:

@@ -59,7 +59,7 @@ class CoreBase(ABC):
         """Sets the clocks before an input. `now` is in monotonic seconds, and `wall_ms` is in Unix milliseconds."""
         self.timers.now, self.timers.wall_ms = now, wall_ms
         self.timers.wall_micros = wall_micros
-        self.registry.journal.time = now
+        self.registry.set_time(now)
         if now >= self.registry.access_lease.check_at:
             self.registry.access_lease.check()
 

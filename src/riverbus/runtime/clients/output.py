@@ -29,6 +29,7 @@ class ClientSocket(SocketOutput, asyncio.Protocol):
         self.socket = self.direct = transport if isinstance(transport, Socket) else None
         self.unsent_bytes_min = limits.CLIENT_MEMORY_SMALL_BYTES
         if self.socket is not None:
+            self.socket.restart_count()
             system.keep_alive(
                 transport.get_extra_info("socket"), KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S, KEEPALIVE_PROBES
             )

@@ -13,14 +13,13 @@ If the durable name's cursor has expired, the subscriber receives a gap notifica
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 from zlib import crc32
 
 from riverbus.commands import DurableOffset, DurableTarget
-from riverbus.core.delivery.catch_up import CatchUp
+from riverbus.core.delivery.catch_up import CatchUp, Pieces
 from riverbus.core.journal.journal import Key
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task
@@ -78,7 +77,7 @@ class DurableCatchUp(CatchUp):
     def has_work(self) -> bool:
         return bool(self._cursors or self._scans)
 
-    def on_hit(self, key: Key, first: MessageId, last: MessageId, pieces: Sequence[bytes]) -> bool:
+    def on_hit(self, key: Key, first: MessageId, last: MessageId, pieces: Pieces) -> bool:
         if self._scans and self._is_left_to_scan(key):
             return False
         is_delivered = super().on_hit(key, first, last, pieces)

@@ -12,13 +12,12 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from riverbus.core.delivery.subscriber import Subscriber
-from riverbus.core.journal.journal import CaughtUp, EntryOf, GaveUp, Key, Party, RunOf, WasSubscribed
+from riverbus.core.journal.journal import CaughtUp, EntryOf, GaveUp, Key, Party, RunOf, WasSubscribed, ms_of
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.glob import Glob
 from riverbus.core.observe.explain import answers
-from riverbus.core.ports.interfaces import ReplyEncoder
 from riverbus.core.sessions.registry import Registry
-from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId, Push
+from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId
 
 SPACES: dict[int, tuple[str, ...]] = {
     Kind.PUBLISH: ("channel", "pattern", "bus"),
@@ -28,7 +27,6 @@ SPACES: dict[int, tuple[str, ...]] = {
 
 
 _ORDER = {"channel": 0, "shard": 0, "pattern": 1, "bus": 2}  # the order of one client's copies of a message
-_WORDS = {"channel": b"", "shard": b"s", "pattern": b"p", "bus": b"bus."}
 _NEVER = 1 << 100  # the end of something that has not ended
 
 
@@ -219,17 +217,19 @@ class Subscriptions:
     def _if_arrived(self, outcome: str, subscription: Subscription, standing: Standing, handed: int) -> str:
         """Returns `outcome` if the client's machine has confirmed the message, else CUT_OFF or UNDER_WAY.
 
-        The message went to the socket at `handed`. It has arrived if no more bytes are unconfirmed than came after it.
+        The message went to the socket at `handed`. It has arrived if all unconfirmed messages came after it.
         """
-        left = _unconfirmed(subscription)
-        if not left:
+        if (unconfirmed := _unconfirmed(subscription)) is None:
+            return outcome
+        oldest_s, left = unconfirmed
+        if ms_of(handed) < int(oldest_s * 1000):
             return outcome
         which = id(subscription.party), subscription.key, subscription.since
         arrived, lost = self._bounds.get(which, (ID_MIN, ID_MAX))
         if arrived < standing.id < lost:
             self._cost_us += 320
-            for size in self._handed_after(subscription, standing, handed):
-                left -= size
+            for count in self._handed_after(subscription, standing, handed):
+                left -= count
                 if left <= 0:
                     break
             arrived, lost = (standing.id, lost) if left <= 0 else (arrived, standing.id)
@@ -239,22 +239,15 @@ class Subscriptions:
         return answers.CUT_OFF if subscription.session is None else answers.UNDER_WAY
 
     def _handed_after(self, subscription: Subscription, standing: Standing, handed: int) -> Iterator[int]:
-        """Yields the sizes of the output that followed a message, as far as they can be known.
+        """Yields the numbers of messages that followed a message in the client's output, as far as they are known.
 
-        That output is the messages of the client's channels, and the answers to SUBSCRIBE and UNSUBSCRIBE. For a
-        pattern, only the messages of this channel count.
+        For a pattern, only the messages of this channel count, because the journal knows channels by their hashes.
         """
         party, own, since, _, session = subscription
         own_space, _, _ = own
-        encoder = party.encoder if session is None else session.encoder
-        if encoder is None or party.is_web_client:
-            return
-        yield _size(encoder, own, standing.run, standing.run.last.seq - standing.id.seq)
         living = [] if session is None else _subscribed(session)
         for name in (*self._names[id(party)], *living):
             pattern = name.name if name.space == "pattern" else None
-            has_left = name not in living and (party.ended is None or name.until < party.ended)
-            yield from _confirmation_sizes(encoder, name, handed, has_left)
             if pattern is not None and not Glob(pattern).matches(self._channel):
                 continue
             channel = name.name if pattern is None else self._channel
@@ -265,10 +258,9 @@ class Subscriptions:
             is_behind = begin == handed and _ORDER[name.space] > _ORDER[own_space]
             upto = self._offset_in(party, session, name, key)
             for run, entry in self._journal.runs(self._registry.backend.shard_of(channel), channel, begin):
-                is_later = run.first > standing.id if is_own else entry.moment > begin or is_behind
-                was_handed = entry.moment <= name.until and (upto is None or run.last <= upto)
-                if is_later and was_handed:
-                    yield _size(encoder, key, run, run.length)
+                is_later = is_own or entry.moment > begin or is_behind
+                if is_later and entry.moment <= name.until and name.space in SPACES[run.kind]:
+                    yield _count_up_to(run, upto or ID_MAX) - _count_up_to(run, standing.id if is_own else ID_MIN)
 
     def _offset_in(self, party: Party, session: Subscriber | None, name: WasSubscribed, key: Key) -> MessageId | None:
         """Returns the last message that the client was handed, if it lagged at the end of this subscription, or lags
@@ -287,10 +279,10 @@ def _was_there(subscription: Subscription, moment: int) -> bool:
     return subscription.since < moment <= (_NEVER if until is None else until)
 
 
-def _unconfirmed(subscription: Subscription) -> int:
-    """Returns the bytes that the client's machine has not confirmed, now or when its connection ended."""
+def _unconfirmed(subscription: Subscription) -> tuple[float, int] | None:
+    """Returns the client's `unconfirmed_messages`, now or when its connection ended."""
     session = subscription.session
-    return subscription.party.unconfirmed if session is None or session.is_closed else session.unconfirmed_bytes
+    return subscription.party.unconfirmed if session is None or session.is_closed else session.unconfirmed_messages()
 
 
 def _subscribed(session: Subscriber) -> list[WasSubscribed]:
@@ -301,15 +293,6 @@ def _subscribed(session: Subscriber) -> list[WasSubscribed]:
     ]
 
 
-def _confirmation_sizes(encoder: ReplyEncoder, name: WasSubscribed, handed: int, has_left: bool) -> Iterator[int]:
-    """Yields the sizes of the answers to a name's SUBSCRIBE and UNSUBSCRIBE that were sent from `handed` on."""
-    if name.since >= handed:
-        yield len(encoder.encode(Push((_WORDS[name.space] + b"subscribe", name.name, 1))))
-    if has_left and name.until >= handed:
-        yield len(encoder.encode(Push((_WORDS[name.space] + b"unsubscribe", name.name, 1))))
-
-
-def _size(encoder: ReplyEncoder, key: Key, run: RunOf, count: int) -> int:
-    """Returns the bytes that so many messages of a run take on the wire, if all have the same length."""
-    size = run.bytes // run.length
-    return count * (len(encoder.deliver(*key, run.first, [b""])) + len(str(size)) - 1 + size)
+def _count_up_to(run: RunOf, id_: MessageId) -> int:
+    """Returns how many messages of a run have at most this id."""
+    return id_.seq - run.first.seq + 1 if run.has(id_) else run.length * (run.first < id_)
