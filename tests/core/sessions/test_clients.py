@@ -72,6 +72,51 @@ def test_a_slow_subscriber_is_told_with_what_it_will_lose_and_when(make_node) ->
     assert clients(node, late="") == []
 
 
+def test_a_subscriber_is_as_far_behind_as_its_oldest_unread_message_is_old(node):
+    publisher, slow, quick = node.connect(), node.connect(name="slow"), node.connect(name="quick")
+    for subscriber in (slow, quick):
+        subscriber.do(Subscribe("channel", (b"a",)))
+    output = slow.session.output
+    output.arrived_bytes, ends = output.written_bytes, []
+
+    def publish_for(seconds):
+        for _ in range(seconds):
+            publisher.do(publish(b"a", b"x" * 1000))
+            ends.append(output.written_bytes)
+            node.advance(1)
+
+    def lateness():
+        [found] = clients(node, late="")
+        assert found.address == "127.0.0.1:slow"
+        return round(found.late.late_s), found.unread_bytes // (ends[1] - ends[0]), found.late.channel
+
+    publish_for(60)
+    assert lateness() == (60, 60, ""), "the messages are in the socket"
+    slow.session.on_blocked()
+    publish_for(60)
+    assert lateness() == (120, 120, ""), "and in the backlog"
+    node.registry.connections.subscriber_bytes_max = 0
+    publish_for(3)
+    assert lateness() == (123, 120, "a"), "and in the history"
+    output.arrived_bytes = ends[29]
+    assert lateness() == (93, 90, "a")
+    output.arrived_bytes = ends[59]
+    assert lateness() == (63, 60, "a")
+
+
+def test_output_in_transit_does_not_make_an_earlier_message_late(node):
+    publisher, subscriber = node.connect(), node.connect()
+    subscriber.do(Subscribe("channel", (b"a",)))
+    publisher.do(publish(b"a", b"x"))
+    subscriber.session.output.arrived_bytes = subscriber.session.output.written_bytes
+    node.advance(3600)
+    subscriber.do(Subscribe("channel", (b"b",)))
+    publisher.do(publish(b"a", b"y"))
+    assert clients(node, late="") == []
+    node.advance(limits.BEHIND_REPORTED_S + 0.5)
+    assert len(clients(node, late="")) == 1
+
+
 def test_a_bound_that_is_reached_counts_and_so_does_the_age(make_node) -> None:
     for rule, left_s in ((ChannelRule(count=10), 10), (ChannelRule(age_ms=15_000), 5), (ChannelRule(bytes=10), 10)):
         node = make_node(Rules(default=rule))
