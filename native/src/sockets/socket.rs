@@ -92,6 +92,11 @@ impl Socket {
     }
 
     #[getter]
+    fn is_broken(&self) -> bool {
+        self.stream.is_broken
+    }
+
+    #[getter]
     fn is_hung_up(&self) -> bool {
         self.stream.is_hung_up
     }

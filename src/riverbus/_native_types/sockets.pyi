@@ -60,6 +60,9 @@ class Socket:
         Write nothing until the protocol gets `on_handshake()`.
         """
     @property
+    def is_broken(self) -> bool:
+        """True if the connection has failed, for example because the client's machine has reset it."""
+    @property
     def is_hung_up(self) -> bool:
         """True if the client has closed its side, even if some of its input has not been read yet."""
     @property

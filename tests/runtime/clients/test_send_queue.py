@@ -146,6 +146,24 @@ async def test_what_the_kernel_refuses_after_a_reset_comes_again() -> None:
         assert await payloads(again, 2) == [b"1", b"2"]
 
 
+async def test_what_a_client_discards_by_closing_its_socket_comes_again():
+    node, loop = FakeNode(), asyncio.get_running_loop()
+    async with serving(node) as front:
+        with socket.create_connection(front.address) as client:
+            client.setblocking(False)
+            await loop.sock_sendall(client, encode_command(b"CLIENT", b"SETNAME", b"durable:n"))
+            await loop.sock_sendall(client, encode_command(b"SUBSCRIBE", b"c"))
+            await front.until(lambda: any(session.is_subscriber for session in node.registry.by_id.values()))
+            [session] = node.registry.by_id.values()
+            publish_at_once(node, b"1", b"2")
+            await front.until(lambda: session.unconfirmed_messages() is None)
+        await front.until(lambda: not node.registry.by_id)
+        again = await front.connect()
+        await become_durable(again)
+        publish_at_once(node, b"3")
+        assert await payloads(again, 1) == [b"1"]
+
+
 class SlowNode(FakeNode):
     """Its log takes some turns for each entry."""
 

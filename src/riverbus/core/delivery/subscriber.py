@@ -140,6 +140,7 @@ class Subscriber(Connection):
         "durable",
         "has_waiting_input",
         "is_cut_off",
+        "is_reset",
         "is_resumable",
         "is_socket_full",
         "is_withheld",
@@ -168,6 +169,8 @@ class Subscriber(Connection):
         self.durable: DurableName | None = None
         self.is_resumable = False  # an event that the subscriber's work was waiting for has occurred
         self.is_cut_off = False  # it has missed messages, receives no later ones, and is about to be disconnected
+        # If a program closes its socket with unread input, its machine discards that input and resets the connection.
+        self.is_reset = False
         self._has_task = self._has_close_deadline = False
         self.unread_bytes = 0  # bytes of replies written since the socket became full
         self.has_waiting_input = False  # the socket's owner holds input that was read ahead or outlived the socket

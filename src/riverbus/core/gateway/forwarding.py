@@ -151,12 +151,13 @@ class Forwarding:
         forwarder.begin(commands, bool(subscriptions))
 
     def send_receipt(self, forwarder: Forwarder) -> None:
-        """Reports to the proxy how much of its output has reached the client, unless the session is closed.
+        """Reports to the proxy how much of its output has reached the client, unless the session has ended.
 
-        A closed session has dropped its unwritten output, which would count as arrived.
+        A closed session has dropped its unwritten output, which would count as arrived. After a reset, the client's
+        machine may have discarded output that it had acknowledged.
         """
         session = forwarder.session
-        if session.is_closed:
+        if session.is_closed or session.is_reset:
             return
         arrived_bytes = forwarder.received_bytes - session.unconfirmed_bytes
         forwarder.acknowledged = max(forwarder.acknowledged, arrived_bytes)

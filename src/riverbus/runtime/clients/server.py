@@ -320,6 +320,7 @@ class ClientConnection(ClientSocket):
         if session is None or self._is_lost:
             return
         self._is_lost = True
+        session.is_reset = self.socket is not None and self.socket.is_broken
         self._clients.turn.enter()
         if not session.is_authenticated and not session.is_closed and self._protocol.has_more:
             self._protocol.authenticated = False

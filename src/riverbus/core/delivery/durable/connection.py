@@ -10,7 +10,7 @@ A message passes through four stages:
 
 A saved offset is therefore never ahead of what has reached the client. Writing to the socket is not enough to advance
 the offset, because a closing connection may discard written data. Discarded messages are delivered again when the
-client resumes.
+client resumes. For the same reason, the offset no longer advances once the client's machine has reset the connection.
 """
 
 from __future__ import annotations
@@ -145,7 +145,7 @@ class DurableConnection:
 
     def poll(self) -> None:
         """Asks the socket which bytes have arrived, and marks the progress that has moved for saving."""
-        if not self._flights:
+        if not self._flights or self.session.is_reset:
             return
         acknowledged = self.session.output.acknowledged_bytes()
         while self._flights and self._flights[0].until <= acknowledged:
