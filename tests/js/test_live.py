@@ -33,7 +33,14 @@ def test_loads_and_events_are_joined_in_virtual_time(tmp_path):
 
 @pytest.mark.needs(MODULES / "pusher-js")
 def test_a_gap_that_no_handler_receives_is_thrown(tmp_path):
-    assert "# pass 4\n" in run(make_project(tmp_path), *NODE, "unhandled_gaps.mjs")
+    assert "# pass 14\n" in run(make_project(tmp_path), *NODE, "unhandled_gaps.mjs")
+
+
+@pytest.mark.needs(MODULES / "pusher-js")
+async def test_a_page_gets_each_encrypted_event_or_a_gap_when_the_key_changes(tmp_path):
+    async with running(tmp_path, count=1, config=CONFIG) as cluster:
+        arguments = "encrypted_keys.mjs", str(cluster.nodes[0].http_port), SECRET
+        assert "# pass 8\n" in await asyncio.to_thread(run, make_project(tmp_path), *NODE, *arguments)
 
 
 @pytest.mark.needs(MODULES / "pusher-js")

@@ -2,8 +2,8 @@
 export interface Gap {
   after: string
   until: string
-  /** Present if the events exist, but precede the client's admission to a private channel. */
-  reason?: 'history_not_granted'
+  /** Present if the events exist, but precede the client's admission to a private channel, or can't be decrypted. */
+  reason?: 'history_not_granted' | 'undecryptable'
 }
 
 /** Where a subscription begins: with the newest events, 1,000 at most, or after an event's id. */

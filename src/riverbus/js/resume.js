@@ -10,6 +10,8 @@
  */
 
 const GAP = 'pusher:gap'
+const ENCRYPTED = 'private-encrypted-'
+const UNDECRYPTABLE = 'undecryptable' // the reason of a gap that this file reports itself
 const HISTORY_EVENTS_MAX = 1000 // as in core/pusher/subscribing.py
 const FETCH_MS_MAX = 15000 // a backend that never answers must not stop all later attempts
 const PAUSE_MS_MAX = 30000 // between requests to the backend, while it fails or its tokens are refused
@@ -32,6 +34,7 @@ const usingTokens = new WeakSet() // the same for `withToken`
 const authorizing = new WeakSet() // the same for `keepAuthorizing`
 const keptConnected = new WeakSet() // the same for `keepConnected`
 const positions = new WeakMap() // a channel of pusher-js -> { start, isSent, key, id, isIssued }
+const decrypters = new WeakMap() // by encrypted channel
 
 function positionOf(channel) {
   if (!positions.has(channel)) positions.set(channel, { start: 'now', isSent: false, id: undefined, isIssued: false })
@@ -43,7 +46,7 @@ function positionOf(channel) {
  *
  * It remembers the id of each channel's newest event, and says it when pusher-js subscribes again, at whichever node.
  * Events that a channel does not keep any more are reported: `channel.bind('pusher:gap', ({ after, until }) => …)`.
- * If nothing is bound to that event, the gap is thrown as an uncaught error.
+ * So are events of an encrypted channel that the page can't decrypt. If no handler receives it, the gap is thrown.
  * A node that has been silent for about 4 s is abandoned, and the client connects again.
  * The pauses before reconnects are randomized, so that the clients of a failed node do not return together.
  * An auth request that fails is repeated with growing pauses, unless the backend has refused it.
@@ -147,7 +150,7 @@ export function withToken(pusher, fetchToken) {
     const askBackend = config.channelAuthorizer
     config.channelAuthorizer = (asked, done) => {
       const name = asked.channelName
-      if (name.startsWith('private-encrypted-')) return askBackend(asked, done)
+      if (name.startsWith(ENCRYPTED)) return askBackend(asked, done)
       // pusher-js reads its own id from `channel_data`. Nodes take the member from the token.
       const member = (user_id) => name.startsWith('presence-') && { channel_data: JSON.stringify({ user_id }) }
       authorize(pusher.channel(name), member, done)
@@ -367,40 +370,164 @@ function keepPositions(pusher) {
   }
 
   onEachConnection(connection, () => sockets.push(connection.socket_id))
-  interceptFrames(connection, ({ id, event, channel: name, data }, deliver) => {
-    const channel = id && find(name)
-    const wantedOldest = channel && !positionOf(channel).isIssued && /^0+(-0+)?$/.test(positionOf(channel).start)
-    if (channel) {
-      // Before the confirmation, it was sent to an earlier subscription of this name. The history would repeat it.
-      const isConfirmation = event === 'pusher_internal:subscription_succeeded'
-      if (channel.subscribed === false && !isConfirmation) return
-      const position = positionOf(channel)
-      position.id = id
-      // A node checks an issued id against its history. A confirmation repeats `since`, which may be a made-up time.
-      if (!isConfirmation || !/^\d/.test(position.start)) position.isIssued = true
-    }
-    const isUnhandled = channel && event === GAP && ![channel, pusher.global_emitter].some(handlesGaps)
-    const gap = isUnhandled && (typeof data === 'string' ? JSON.parse(data) : data)
-    deliver()
-    if (gap && (gap.reason || !wantedOldest)) throwGap(name, gap)
+  interceptFrames(connection, (frame, deliver) => {
+    const channel = frame.id && find(frame.channel)
+    const isOwnGap = frame.event === GAP && frame.data.reason === UNDECRYPTABLE
+    if (!channel) deliver()
+    else if (frame.channel.startsWith(ENCRYPTED) && !isOwnGap) decrypterOf(channel).add(frame, deliver)
+    else receiveFrame(channel, frame, deliver)
   })
+}
+
+/** Advances a channel's position to a frame, and delivers the frame. */
+function receiveFrame(channel, { id, event, channel: name, data }, deliver) {
+  // Before the confirmation, it was sent to an earlier subscription of this name. The history would repeat it.
+  const isConfirmation = event === 'pusher_internal:subscription_succeeded'
+  if (channel.subscribed === false && !isConfirmation) return
+  const position = positionOf(channel)
+  const wantedOldest = !position.isIssued && /^0+(-0+)?$/.test(position.start)
+  position.id = id
+  // A node checks an issued id against its history. A confirmation repeats `since`, which may be a made-up time.
+  if (!isConfirmation || !/^\d/.test(position.start)) position.isIssued = true
+  if (event !== GAP) return deliver()
+
+  const { pusher } = channel
+  const gap = typeof data === 'string' ? JSON.parse(data) : data
+  const isHandled = [channel, pusher.global_emitter].some(handlesGaps)
+  deliver()
+  if (channel === pusher.user) channel.emit(GAP, gap) // pusher-js passes no `pusher:` event on to the user
+  if (!isHandled && (gap.reason || !wantedOldest)) throwLater(gapError(name, gap))
 }
 
 /** Tells whether one of pusher-js' dispatchers has a handler that receives gaps. */
 function handlesGaps(dispatcher) {
-  return Boolean(dispatcher?.callbacks?.get(GAP)?.length || dispatcher?.global_callbacks?.length)
+  return Boolean(dispatcher?.callbacks?.get(GAP)?.length || dispatcher?.global_callbacks?.some(acceptsGaps))
 }
 
-/** Throws outside pusher-js, so that the error reaches the page's error reporting or ends a Node.js process. */
-function throwGap(channel, { after, until, reason }) {
+/**
+ * Tells whether a handler of `bind_global` accepts gaps.
+ *
+ * Echo's `listenToAll` binds a wrapper that discards events with the prefix `pusher:`, and only the wrapper's source
+ * shows that. React Native's engine hides all sources, so no such handler counts there.
+ */
+function acceptsGaps(handler) {
+  const source = String(handler)
+  return source.includes(GAP) || !/["'`]pusher:["'`]|\[bytecode\]/.test(source)
+}
+
+function gapError(channel, { after, until, reason }) {
+  const cause = reason === UNDECRYPTABLE ? "can't be decrypted" : 'are lost'
   const error = new Error(
     reason === 'history_not_granted'
       ? `this client may not read earlier events of ${channel}: add it to the app's open_history or the token's rights.history`
-      : `events of ${channel} after ${after} are lost: bind "${GAP}", and reload the state there`
+      : `events of ${channel} after ${after} ${cause}: bind "${GAP}", and reload the state there`
   )
+  return Object.assign(error, { name: 'HistoryLost', channel, after, until, reason })
+}
+
+/** Throws outside pusher-js, so that the error reaches the page's error reporting or ends a Node.js process. */
+function throwLater(error) {
   setTimeout(() => {
-    throw Object.assign(error, { name: 'HistoryLost', channel, after, until, reason })
+    throw error
   }, 0)
+}
+
+function decrypterOf(channel) {
+  if (!decrypters.get(channel)?.isCurrent) decrypters.set(channel, new Decrypter(channel))
+  return decrypters.get(channel)
+}
+
+/**
+ * Delivers the frames of an encrypted channel on one connection in order, and reports undecryptable events as a gap.
+ *
+ * If an event does not match the key, pusher-js asks the backend for a new key while later events overtake that event,
+ * and drops the event if the new key fails too. Here, later frames wait for the key, for at most FETCH_MS_MAX. The
+ * position stays before all waiting frames, so the next connection receives them again if this one is lost.
+ */
+class Decrypter {
+  constructor(channel) {
+    this.channel = channel
+    this.connection = channel.pusher.connection.connection
+    this.waiting = []
+    this.isBusy = false
+    this.keyRequests = 0
+    this.lostUntil = undefined // the id of the last undecryptable event, until the gap is reported
+  }
+
+  get isCurrent() {
+    const { name, pusher } = this.channel
+    return pusher.connection.connection === this.connection && pusher.channel(name) === this.channel
+  }
+
+  add(frame, deliver) {
+    this.waiting.push({ frame, deliver, keyRequests: this.keyRequests })
+    if (!this.isBusy) this.drain()
+  }
+
+  /** Runs synchronously for as long as the key matches. */
+  async drain() {
+    this.isBusy = true
+    while (this.waiting.length && this.isCurrent) {
+      const { frame, deliver, keyRequests } = this.waiting.shift()
+      let outcome = this.receive(frame, deliver)
+      if (outcome.isDone) continue
+      // A key that was requested after the event had arrived is as new as any key that could decrypt the event.
+      const retry = keyRequests === this.keyRequests && outcome.retry
+      if (retry) this.reportLost()
+      await (retry && this.fetchKey()) // in any case, the gap must not be reported inside the event's delivery
+      if (retry && this.isCurrent) outcome = this.receive(frame, () => retry(null))
+      if (!outcome.isDone) this.lostUntil = frame.id
+      if (!this.waiting.length) this.reportLost()
+    }
+    this.isBusy = false
+  }
+
+  /** Returns `isDone` unless pusher-js fails to decrypt the frame, and the callback with which it would try a new key. */
+  receive(frame, deliver) {
+    const { channel } = this
+    const { authorize, emit } = channel
+    /** @type {{ isDone: boolean, retry?: Function }} */
+    const outcome = { isDone: false }
+    const accept = (pass) => {
+      Object.assign(channel, { authorize, emit })
+      outcome.isDone = true
+      this.reportLost()
+      receiveFrame(channel, frame, pass)
+    }
+    channel.authorize = (_, retry) => (outcome.retry = retry)
+    channel.emit = (...given) => accept(() => emit.apply(channel, given))
+    try {
+      if (!channel.subscribed || /^pusher(_internal)?:/.test(frame.event)) accept(deliver)
+      else deliver()
+    } catch (error) {
+      throwLater(error) // a handler's error must not hold up the waiting frames
+    } finally {
+      Object.assign(channel, { authorize, emit })
+    }
+    return outcome
+  }
+
+  /** Lets pusher-js replace the channel's key. After a failure, the channel still has its old key. */
+  fetchKey() {
+    const { channel } = this
+    this.keyRequests++
+    const ask = () => new Promise((done) => channel.authorize(channel.pusher.connection.socket_id, done))
+    return within(FETCH_MS_MAX, ask, 'no key came in time').catch(() => {})
+  }
+
+  /** Passes a gap through the socket, so that all who intercept frames see it as they see a node's gap. */
+  reportLost() {
+    const { channel, lostUntil: until } = this
+    this.lostUntil = undefined
+    if (!until || !this.isCurrent) return
+    const data = { after: positionOf(channel).id, until, reason: UNDECRYPTABLE }
+    const frame = { event: GAP, channel: channel.name, id: until, data }
+    try {
+      this.connection.transport.socket.onmessage({ data: JSON.stringify(frame) })
+    } catch (error) {
+      throwLater(error)
+    }
+  }
 }
 
 /** Gives each whole frame to `intercept`, with a function that delivers it to pusher-js, which drops unknown fields. */
@@ -460,7 +587,7 @@ export function keepAuthorizing(channel) {
   const { authorize, name, pusher } = channel
   if (authorizing.has(channel) || !/^(private|presence)-/.test(name)) return channel
   authorizing.add(channel)
-  const usesToken = () => usingTokens.has(pusher) && !name.startsWith('private-encrypted-') // `withToken` repeats those
+  const usesToken = () => usingTokens.has(pusher) && !name.startsWith(ENCRYPTED) // `withToken` repeats those
   const isNeeded = () => pusher.channel(name) === channel && !channel.subscribed && !usesToken()
   const requests = new AuthRequests(pusher.connection, isNeeded, () => {
     channel.subscriptionPending = false // older versions of pusher-js leave it set
