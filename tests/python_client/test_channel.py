@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -11,7 +12,7 @@ import msgspec
 import pytest
 
 import riverbus
-from riverbus import Channel, Gap, Message, Undecodable
+from riverbus import Channel, Gap, Message, Undecodable, sync
 from tests.kit.deadlines import within
 
 
@@ -104,10 +105,41 @@ async def test_a_payload_that_is_no_order_is_reported_in_its_place() -> None:
 
 async def test_a_payload_of_another_type_is_an_error_for_the_type_checker() -> None:
     async with opened() as bus:
-        await bus.publish(ORDERS, "text")
+        with pytest.raises(TypeError, match="Expected `object`, got `str`"):
+            await bus.publish(ORDERS, "text")
         await bus.publish("orders", Order(1, 1.0).price.hex())
         with pytest.raises(TypeError, match="encode must return str or bytes, got Order"):
             await bus.publish(Channel("orders", encode=lambda order: order, decode=bytes), Order(1, 1.0))
+
+
+@pytest.mark.parametrize(
+    ("kind", "right", "wrong", "place"),
+    [
+        (Order, Order(7, 9.5), Order("seven", 9.5), "$.number"),
+        (Order, Order(7, 9.5), Order(7, float("nan")), "$.price"),
+        (Point, Point(1), Point(None), "$.x"),
+        (dict[str, list[Point]], {"a": []}, {"a": [Point(1), Point(1.5)]}, "[1].x"),
+        (Order | None, None, Point(1), "`number`"),
+    ],
+)
+async def test_the_publisher_of_a_wrong_field_gets_the_error(kind, right, wrong, place) -> None:
+    channel = Channel("c", kind)
+    async with opened() as bus:
+        with pytest.raises(TypeError, match=re.escape(place)):
+            await bus.publish(channel, wrong)
+        with pytest.raises(TypeError, match=re.escape(place)):
+            await bus.publish_many(channel, [right, wrong])
+        await bus.publish(channel, right)
+        assert [message.payload for message in await bus.history(channel)] == [right]
+
+
+def test_the_sync_publisher_of_a_wrong_field_gets_the_error() -> None:
+    with sync.embedded() as bus:
+        with pytest.raises(TypeError, match="Expected `int`, got `str`"):
+            bus.publish(ORDERS, Order("seven", 9.5))
+        with pytest.raises(TypeError, match="Expected `int`, got `str`"):
+            bus.publish_many(ORDERS, [Order(7, 9.5), Order("seven", 9.5)])
+        assert bus.length(ORDERS) == 0
 
 
 def test_a_channel_has_a_type_or_two_functions() -> None:

@@ -243,8 +243,8 @@ class Channel(Generic[T]):
     ) -> None:
         """Declare a channel whose payloads are JSON values of the type `kind`.
 
-        `kind` can be any type that msgspec supports, and payloads that don't match it can't be decoded. To use a format
-        other than JSON, pass both `encode` and `decode` instead of `kind`.
+        `kind` can be any type that msgspec supports. Publishing a payload that does not match `kind` raises
+        `TypeError`. To use a format other than JSON, pass both `encode` and `decode` instead of `kind`.
 
         Raises `TypeError` if msgspec does not support `kind`, if you pass only one of the two functions, or if you pass
         the functions together with `kind`.
@@ -275,7 +275,16 @@ def _json(kind: Any) -> tuple[Callable[[Any], bytes], Decode]:
         msgspec.json.schema(kind, schema_hook=note)
     if unknown:
         raise TypeError(f"msgspec does not know {unknown[0].__name__}: give the channel encode= and decode= instead")
-    return json_of, decode
+
+    def encode(payload: Any) -> bytes:
+        body = json_of(payload)
+        try:
+            decode(body)  # msgspec checks types only when it decodes
+        except msgspec.DecodeError as error:
+            raise TypeError(f"a payload must have the type of its channel: {error}") from None
+        return body
+
+    return json_of if kind is Any else encode, decode
 
 
 def decoded(message: Message, decode: Decode) -> Message[Any]:
