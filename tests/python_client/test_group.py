@@ -192,3 +192,33 @@ def test_without_asyncio_it_is_the_same() -> None:
             orders.ack(caught.value.message)
         assert orders.is_closed
         assert list(orders) == []
+
+
+async def test_a_group_reads_a_stream_that_xadd_has_created() -> None:
+    async with within(20), riverbus.embedded() as bus:
+        await bus.execute("XADD", "jobs", "*", "to", "ann")
+        async with bus.group("jobs", "mailers") as jobs, bus.group("jobs", "late", since=None) as late:
+            await bus.execute("XADD", "jobs", "*", "to", "bob")
+            taken = [await anext(jobs), await anext(jobs)]
+            assert [job.fields for job in taken] == [{b"to": b"ann"}, {b"to": b"bob"}]
+            await jobs.ack(*taken)
+            assert (await anext(late)).fields == {b"to": b"bob"}
+        assert (await bus.execute("XPENDING", "jobs", "mailers"))[0] == 0
+
+
+async def test_a_group_of_a_trimmed_stream_reports_only_entries_that_it_has_missed() -> None:
+    async with within(20), riverbus.embedded() as bus:
+        ids = [await bus.execute("XADD", "jobs", "*", "number", number) for number in range(3)]
+        await bus.execute("XTRIM", "jobs", "MAXLEN", 1)
+        async with bus.group("jobs", "in time", since=ids[1]) as jobs:
+            assert (await anext(jobs)).fields == {b"number": b"2"}
+        with pytest.raises(riverbus.HistoryLost):
+            await bus.group("jobs", "late", since=ids[0]).__aenter__()
+
+
+async def test_a_group_does_not_choose_between_a_stream_and_a_channel_that_both_have_messages() -> None:
+    async with within(20), riverbus.embedded() as bus:
+        await bus.execute("XADD", "jobs", "*", "to", "ann")
+        await bus.publish("jobs", "bob")
+        with pytest.raises(riverbus.Refused, match="both a stream and a channel"):
+            await bus.group("jobs", "mailers").__aenter__()

@@ -332,6 +332,8 @@ class Bus:
         oldest retained message, and `None` starts with new messages. From then on, the channel retains each message
         until all groups have acknowledged it and the channel's retention limits allow its removal. If messages
         after `since` are already gone, the consumer that creates the group raises `HistoryLost`.
+
+        If XADD has already created a stream with the name `channel`, the group reads that stream instead.
         """
         return self._opened(Group(self, self._new_commander(), channel, name, since, lost_after, prefetch))
 

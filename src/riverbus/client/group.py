@@ -55,6 +55,7 @@ if TYPE_CHECKING:
 BLOCK_S = 1.0  # one question waits so long for messages: the connection counts as dead after a little more
 LEAVE_S = 2.0  # the time for giving back unfinished messages, at the end
 GIVEN_BACK_MAX = 1000  # the rest goes to others a little later
+_STREAM_IS_APART = "this channel can have no group"  # begins the node's refusal
 
 # Consumers that have died, and have nothing left. Done at once, so that one that comes back can't lose what it gets.
 _SWEEP = """
@@ -68,10 +69,11 @@ end
 """
 
 
-async def create_group(bus: Bus, channel: Name, group: Name, since: bytes) -> bool:
-    """Makes a group that gets a channel's messages, and returns False if it exists."""
+async def create_group(bus: Bus, channel: Name, group: Name, since: bytes, *, of_stream: bool = False) -> bool:
+    """Makes a group that gets the messages of a channel or of a separate stream, and returns False if it exists."""
+    source = () if of_stream else ("MKSTREAM", "CHANNEL")
     try:
-        await bus.execute("XGROUP", "CREATE", channel, group, since, "MKSTREAM", "CHANNEL", is_read=True)
+        await bus.execute("XGROUP", "CREATE", channel, group, since, *source, is_read=True)
     except Refused as error:
         if error.code != "BUSYGROUP":
             raise
@@ -341,14 +343,46 @@ class Group(Items[Item]):
             return True
 
     async def _join(self) -> None:
-        is_new = await create_group(self._bus, self._channel, self._group, self._since)
-        if is_new and self._since != b"$" and (gap := await self._gap_after(id_from(self._since))) is not None:
+        try:
+            is_new, gap_after = await create_group(self._bus, self._channel, self._group, self._since), self._gap_after
+        except Refused as error:
+            if not error.reason.startswith(_STREAM_IS_APART):
+                raise
+            is_new, gap_after = await self._create_at_stream(), self._stream_gap_after
+        if is_new and self._since != b"$" and (gap := await gap_after(id_from(self._since))) is not None:
             raise HistoryLost(gap)
         with suppress(Refused):  # a node that runs no scripts, or a user that may not
             consumers = await self._say("XINFO CONSUMERS")
             if any(each[b"pending"] == 0 and each[b"idle"] > self._lost_ms for each in consumers):
                 sweep = ("EVAL", _SWEEP, 1, self._channel, self._group, self._lost_ms)
                 await self._bus.execute(*sweep, is_read=True)
+
+    async def _create_at_stream(self) -> bool:
+        """Makes the group at a stream that is separate from the channel of its name, unless both are in use."""
+        if await self._bus.length(self._channel):
+            name = name_from_bytes(self._channel)
+            raise Refused(
+                "ERR",
+                f"{name} is both a stream and a channel with published messages, and a group can read only one of "
+                "them: give them different names, or create the stream's group with XGROUP CREATE",
+            )
+        return await create_group(self._bus, self._channel, self._group, self._since, of_stream=True)
+
+    async def _stream_gap_after(self, since: MessageId) -> Gap | None:
+        """As `_gap_after`, for a stream that is separate from its channel."""
+        if is_made_up(since):
+            return None
+        try:
+            await self._bus.execute("BUS.READ", self._channel, "AFTER", since.to_bytes(), is_read=True)
+        except Refused as error:
+            if error.code != "GONE":
+                raise
+            about = await self._bus.execute("XINFO", "STREAM", self._channel, is_read=True)
+            first = about[b"first-entry"]
+            until = id_from_bytes(first[0]).previous() if first else id_from_bytes(about[b"last-generated-id"])
+            if since < until:
+                return Gap(name_from_bytes(self._channel), since, until)
+        return None
 
     async def _gap_after(self, since: MessageId) -> Gap | None:
         """Returns the gap between `since` and the first message of a new group, if messages are missing there."""
