@@ -51,6 +51,12 @@ def test_pub_prints_the_id_of_each_message_and_log_prints_them_back(url: str) ->
     assert riverbus("log", "a", "--url", url, "--last", one.decode()).stdout == b"hello\n"
 
 
+@pytest.mark.parametrize(("data", "cause"), [("a\nb\n".encode("utf-16"), b"UTF-16"), (b"a\rb\r", b"got CR")])
+def test_pub_names_the_cause_instead_of_publishing_garbled_lines(url: str, data: bytes, cause: bytes) -> None:
+    assert cause in riverbus("pub", "garbled", "--url", url, stdin=data, code=1).stderr
+    assert riverbus("log", "garbled", "--url", url).stdout == b""
+
+
 def test_json_has_ids_and_payloads_as_text_or_base64(url: str) -> None:
     done = riverbus("pub", "j", "--url", url, "--json", stdin=b"text\n\xff\x00")
     published = [json.loads(line) for line in done.stdout.splitlines()]

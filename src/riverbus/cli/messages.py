@@ -10,7 +10,6 @@ import asyncio
 import os
 import sys
 import time
-from codecs import BOM_UTF8
 from collections.abc import Iterator
 from contextlib import aclosing
 from enum import StrEnum
@@ -26,6 +25,7 @@ import riverbus
 from riverbus.cli import output
 from riverbus.cli.admin_client import patience_of
 from riverbus.cli.app_names import AppOption, Naming, StreamOption
+from riverbus.cli.input_lines import batches_of_lines
 from riverbus.cli.options import DEADLINE_S, Json, Target, as_client, run, with_target
 from riverbus.client.stream_json import json_of
 from riverbus.client.subscription import Subscription
@@ -37,7 +37,6 @@ from riverbus.quoting import echoed, shell_word
 from riverbus.runtime.config.units import format_bytes
 
 IN_FLIGHT = 256  # messages published together; the input may be larger than memory
-READ_BYTES = 65_536
 LOSS_S = 1.0  # a change to another node takes less
 _FIGURES = ("messages", "bytes", "rate", "subscribers")
 _POLL_S = 0.5
@@ -102,18 +101,10 @@ def _as_event(event: str, data: bytes) -> bytes:
 
 
 def _batches_of_input() -> Iterator[list[bytes]]:
-    """Yields the lines of standard input in batches.
-
-    Each batch has the lines of one read, so that lines from a slow pipe are published at once.
-    """
-    rest, mark = b"", BOM_UTF8
-    while chunk := cast(BufferedReader, sys.stdin.buffer).read1(READ_BYTES):
-        *lines, rest = (rest + chunk).removeprefix(mark).split(b"\n")
-        if lines:
-            mark = b""
-            yield [line.removesuffix(b"\r") for line in lines]
-    if rest:
-        yield [rest]
+    try:
+        yield from batches_of_lines(cast(BufferedReader, sys.stdin.buffer))
+    except ValueError as error:
+        output.fail(f"standard input: {error}")
 
 
 def _print_id(channel: str, id_: MessageId, json: bool) -> None:
