@@ -29,9 +29,7 @@ def test_line_endings_and_byte_order_marks_are_removed(text):
 
 
 @pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be"])
-@pytest.mark.parametrize(
-    "text", ["\ufeff你好\n", "a\n", "one", "one\r\ntwo\r\n", "Привет\nмир\n", '{"name": "你好"}\n']
-)
+@pytest.mark.parametrize("text", ["\ufeff你好\n", "a\n", "one", "one\r\ntwo\r\n", "Шлюз\n", '{"name": "你好"}\n'])
 def test_utf_16_is_rejected(text, encoding):
     with pytest.raises(ValueError, match=r"not UTF-8.*UTF-16"):
         next(batches_of_lines(io.BytesIO(text.encode(encoding))))
