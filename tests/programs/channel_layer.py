@@ -18,12 +18,13 @@ END = -1
 
 def new_layer():
     given = json.loads(sys.argv[1])
+    sample = {}
+    exec(given["layer_sample"], sample)  # noqa: S102 - the sample of the manual
     if "sentinels" in given:
-        host = {"sentinels": [("127.0.0.1", port) for port in given["sentinels"]], "master_name": "mymaster"}
-        host["sentinel_kwargs"] = {"socket_timeout": 1, "retry": None}
+        host = sample["sentinels"] | {"sentinels": [("127.0.0.1", port) for port in given["sentinels"]]}
     else:
-        host = {"address": f"redis://127.0.0.1:{given['port']}"}
-    return RedisChannelLayer([host | {"socket_timeout": 30}], capacity=WRITES_MAX + 1, expiry=3600)
+        host = sample["proxy"] | {"address": f"redis://127.0.0.1:{given['port']}"}
+    return RedisChannelLayer([host], capacity=WRITES_MAX + 1, expiry=3600)
 
 
 async def receive_all(layer, channel):

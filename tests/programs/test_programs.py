@@ -11,6 +11,7 @@ import pytest_asyncio
 
 from benchmarks import peers
 from benchmarks.harness import PEERS
+from tests.docs.guides import block
 from tests.kit.cluster import running
 from tests.kit.deadlines import deadline
 from tests.kit.haproxy import HAPROXY, haproxy
@@ -82,6 +83,7 @@ async def scenarios(request, tmp_path_factory):
             address = f"redis+sentinel://{nodes}&sentinel_master_name=mymaster"
             if shards > 1:
                 address = f"redis+cluster://{nodes}"  # only then has Centrifugo hash tags
+        given["layer_sample"] = block("redis-clients", "CHANNEL_LAYERS")
         if "centrifugo" in scripts:
             need(PEERS / "centrifugo")
             given["centrifugo"] = [stack.enter_context(peers.centrifugo(address, CHANNELS)).pages for _ in range(2)]
