@@ -186,7 +186,7 @@ class Bus:
     def hub(self) -> Hub:
         return Hub(self._bus)
 
-    def stream(self, name: str, *, prefix: str = streams.PREFIX, ttl: float = streams.TTL_S) -> Stream:
+    def stream(self, name: str, *, prefix: str = streams.PREFIX, ttl: float | None = None) -> Stream:
         return Stream(self._bus.stream(name, prefix=prefix, ttl=ttl))
 
 

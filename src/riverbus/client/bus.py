@@ -24,7 +24,7 @@ from riverbus.client.hub import Hub
 from riverbus.client.items import GapChoice, Observer, notify
 from riverbus.client.lifetime import until_loop_ends
 from riverbus.client.publisher import Publisher
-from riverbus.client.streams import PREFIX, TTL_S, Stream
+from riverbus.client.streams import PREFIX, Stream
 from riverbus.client.subscription import Subscription
 from riverbus.client.values import (
     Channel,
@@ -337,13 +337,14 @@ class Bus:
         """
         return self._opened(Group(self, self._new_commander(), channel, name, since, lost_after, prefetch))
 
-    def stream(self, name: str, *, prefix: str = PREFIX, ttl: float = TTL_S) -> Stream:
+    def stream(self, name: str, *, prefix: str = PREFIX, ttl: float | None = None) -> Stream:
         """Return a handle for writing, reading or stopping a stream that has an end, such as an AI answer.
 
         This method does not contact the cluster. The stream's key is `prefix` followed by `name`. The default prefix is
         the built-in app's stream prefix, so use `App.stream` if you have your own app.
 
-        The stream expires `ttl` seconds after the last write, or up to an eighth of `ttl` earlier.
+        The stream expires `ttl` seconds after the last write, or up to an eighth of `ttl` earlier. Without `ttl`,
+        a stream that already exists keeps its expiry, and a new stream expires after a day.
         """
         return Stream(prefix + name, ttl, lambda: self._commander, self._new_commander, lambda: self._loop_state.keeper)
 

@@ -14,7 +14,8 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from enum import Enum
 from typing import Any, cast
 
@@ -69,6 +70,32 @@ def _unknown(error: Exception) -> OutcomeUnknown:
     if isinstance(error, ConnectionLost):
         return OutcomeUnknown(f"the connection was lost before the reply: {error}")
     return OutcomeUnknown(f"an earlier try may have been carried out, and the last one was not: {reason_of(error)}")
+
+
+@contextmanager
+def _naming_rights(*names: bytes) -> Iterator[None]:
+    """Adds a transaction's commands to its refusal, which does not say which command was refused."""
+    try:
+        yield
+    except Refused as error:
+        needed = b", ".join(dict.fromkeys(names)).decode()
+        raise Refused(error.code, f"{error.reason} (it needs the rights to {needed})") from None
+
+
+def _raise_first_error(replies: list[Any]) -> None:
+    for reply in replies:
+        if isinstance(reply, Exception):
+            raise reply_error(reply)
+
+
+async def _try_if_absent(connection: Connection, key: bytes, commands: Sequence[Sequence[bytes]]) -> list[Any] | None:
+    """Returns the replies of a transaction, no replies if the key exists, or None if the key has changed meanwhile."""
+    await connection.call(encode_command(b"WATCH", key))
+    if await connection.call(encode_command(b"TYPE", key)) != b"none":
+        return []
+    for words in ((b"MULTI",), *commands):
+        connection.mention(*words)
+    return cast(list[Any] | None, await connection.call(encode_command(b"EXEC")))
 
 
 class Room:
@@ -140,14 +167,30 @@ class Commander:
     async def transact(self, *commands: Sequence[bytes]) -> None:
         """Run a few short commands as one transaction, which must be safe to repeat. Raises the first error."""
         now = asyncio.get_running_loop().time()
-        try:
+        with _naming_rights(b"MULTI", b"EXEC", *(words[0] for words in commands)):
             replies = await self.send(encode_command(b"EXEC"), Retry.ONCE, now, queued=[(b"MULTI",), *commands])
-        except Refused as error:
-            names = b", ".join(dict.fromkeys(words[0] for words in commands)).decode()
-            raise Refused(error.code, f"{error.reason} (it needs the rights to MULTI, EXEC, {names})") from None
-        for reply in replies:
-            if isinstance(reply, Exception):
-                raise reply_error(reply)
+        _raise_first_error(replies)
+
+    async def transact_if_absent(self, key: bytes, *commands: Sequence[bytes]) -> None:
+        """Like `transact`, but does nothing if the key exists. WATCH needs the connection for itself."""
+        backoff = Backoff()
+        try:
+            async with asyncio.timeout(self.deadline):
+                while True:
+                    connection = await self._connected()
+                    try:
+                        with _naming_rights(b"WATCH", b"MULTI", b"EXEC", *(words[0] for words in commands)):
+                            replies = await _try_if_absent(connection, key, commands)
+                    except OutOfMemory, DiskFull:
+                        raise
+                    except (NotAccepted, OutcomeUnknown, ConnectionLost) as error:
+                        self._leave(connection, error)
+                    else:
+                        if replies is not None:
+                            return _raise_first_error(replies)
+                    await backoff.wait()
+        except TimeoutError:
+            raise OutcomeUnknown(f"there was no answer within the deadline of {self.deadline:g} s") from None
 
     async def send(
         self,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import closing
 from math import ceil
 from typing import Any, Literal, TypeAlias, cast
 
@@ -10,33 +11,42 @@ from riverbus.client.commander import Commander, Retry
 from riverbus.client.connection import encode_command
 from riverbus.client.stream_json import failure_of
 from riverbus.client.values import Refused, StreamGone, name_of
+from riverbus.limits import WRITER_TTL_MS_DEFAULT
 
 StreamEnd: TypeAlias = Literal["complete", "stopped", "failed", "cancelled", "abandoned"]
 Page: TypeAlias = dict[bytes, Any]  # a reply of BUS.READ
 
+TTL_S = WRITER_TTL_MS_DEFAULT / 1000
 _GROUP = b"riverbus:create"  # only XGROUP CREATE makes an empty stream without a writer
 
 
 class StreamLink:
-    def __init__(self, name: str, ttl: float, commander: Callable[[], Commander]) -> None:
+    def __init__(self, name: str, ttl: float | None, commander: Callable[[], Commander]) -> None:
+        """Without `ttl`, only a stream that is created here gets an expiry."""
         self.name = name
         self.key = name_of(name)
         self.ttl = ttl
         self.commander = commander
-        self.expire_command = b"PEXPIRE", self.key, milliseconds(ttl)
+        self.expire_command = b"PEXPIRE", self.key, milliseconds(ttl or TTL_S)
 
     async def run(self, retry: Retry, *words: bytes) -> Any:
         return await self.commander().run(encode_command(*words), retry)
 
-    async def create(self) -> None:
+    async def create(self, own: Callable[[], Commander]) -> None:
+        """`own` makes a connection that no other call uses."""
         kind = await self.run(Retry.READ, b"TYPE", self.key)
         if kind not in (b"none", b"stream"):  # the transaction would give that key an expiry
             raise Refused("WRONGTYPE", f"{self.name} is a key of another type: delete it, or use another name")
-        await self.commander().transact(
+        creation = (
             (b"XGROUP", b"CREATE", self.key, _GROUP, b"$", b"MKSTREAM"),
             (b"XGROUP", b"DESTROY", self.key, _GROUP),
             self.expire_command,
         )
+        if self.ttl is not None:
+            await self.commander().transact(*creation)
+        elif kind == b"none":
+            with closing(own()) as commander:
+                await commander.transact_if_absent(self.key, *creation)
 
     async def read(self, *options: bytes) -> Page:
         """Returns the reply of BUS.READ. Raises StreamGone."""

@@ -30,10 +30,9 @@ from riverbus.limits import STREAM_TTL_S_MAX
 from riverbus.messages import ID_MIN, Unavailable
 from riverbus.messages.http_streams import FAILURES
 
-__all__ = ["PREFIX", "TTL_S", "Cursor", "Stream", "StreamWriter"]
+__all__ = ["PREFIX", "Cursor", "Stream", "StreamWriter"]
 
 PREFIX = "stream:"  # of the built-in app's streams
-TTL_S = 86400.0
 # Closing a stream does not wake XREAD. The end mostly follows a message at once, so the waits begin short and double.
 _WAIT_MS_MIN, _WAIT_MS_MAX = 20, 1000
 
@@ -44,13 +43,13 @@ class Stream:
     def __init__(
         self,
         key: str,
-        ttl: float,
+        ttl: float | None,
         shared: Callable[[], Commander],
         own: Callable[[], Commander],
         keeper: Callable[[], LeaseKeeper],
     ) -> None:
         """`shared` returns the bus's connection, `own` makes one for a reader, and `keeper` renews leases."""
-        if not 0 < ttl <= STREAM_TTL_S_MAX:
+        if ttl is not None and not 0 < ttl <= STREAM_TTL_S_MAX:
             raise ValueError(f"ttl must be above 0 and at most {STREAM_TTL_S_MAX} seconds, got {ttl!r}")
         self.key = key
         self._link = StreamLink(key, ttl, shared)
@@ -63,10 +62,12 @@ class Stream:
     async def create(self) -> None:
         """Create the stream if it does not exist, and set its expiry in the same atomic step.
 
+        A stream that already exists keeps its expiry, unless you have passed `ttl`.
+
         A writer creates the stream automatically. Call this method only if a reader may arrive before the writer
         starts.
         """
-        await self._link.create()
+        await self._link.create(self._own)
 
     def writer(
         self,

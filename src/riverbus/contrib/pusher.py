@@ -28,7 +28,7 @@ import msgspec
 
 import riverbus
 from riverbus.client.stream_json import json_of
-from riverbus.client.streams import PREFIX, TTL_S
+from riverbus.client.streams import PREFIX
 from riverbus.client.web_events import checked_data
 from riverbus.limits import HISTORY_PAGE_EVENTS
 from riverbus.messages import MessageId, NotAccepted, OutcomeUnknown
@@ -74,13 +74,13 @@ class _BaseApp:
         self._encryption_key = encryption_key
 
     @overload
-    def stream(self, bus: riverbus.Bus, name: str, *, ttl: float = TTL_S) -> riverbus.Stream: ...
+    def stream(self, bus: riverbus.Bus, name: str, *, ttl: float | None = None) -> riverbus.Stream: ...
 
     @overload
-    def stream(self, bus: riverbus.sync.Bus, name: str, *, ttl: float = TTL_S) -> riverbus.sync.Stream: ...
+    def stream(self, bus: riverbus.sync.Bus, name: str, *, ttl: float | None = None) -> riverbus.sync.Stream: ...
 
     def stream(
-        self, bus: riverbus.Bus | riverbus.sync.Bus, name: str, *, ttl: float = TTL_S
+        self, bus: riverbus.Bus | riverbus.sync.Bus, name: str, *, ttl: float | None = None
     ) -> riverbus.Stream | riverbus.sync.Stream:
         """Return the stream that browsers read at `/streams/KEY/NAME`, by calling `bus.stream` with the app's prefix.
 

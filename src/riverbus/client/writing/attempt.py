@@ -16,7 +16,7 @@ from riverbus.client.commander import Retry
 from riverbus.client.connection import encode_command
 from riverbus.client.dialer import program_name
 from riverbus.client.stream_json import payload_of
-from riverbus.client.stream_link import StreamEnd, StreamLink, milliseconds
+from riverbus.client.stream_link import TTL_S, StreamEnd, StreamLink, milliseconds
 from riverbus.client.values import Refused, StreamFailed, StreamGone, StreamStopped, StreamTaken, id_from_bytes
 from riverbus.client.writing.leases import LeaseKeeper, Tenant
 from riverbus.limits import LEASE_MS_DEFAULT, LEASE_MS_MAX, LEASE_MS_MIN, STREAM_HEADER_BYTES_MAX
@@ -98,7 +98,7 @@ class WritingAttempt:
         self.commander = link.commander()
         self.number = 0
         self.end: StreamEnd | None = None
-        self.idle_s = link.ttl / _PROBES_PER_TTL  # it needs a request so often
+        self.idle_s = (link.ttl or TTL_S) / _PROBES_PER_TTL  # it needs a request so often
         self._keeper = keeper
         self._id = secrets.token_urlsafe(12).encode()
         self._tenant: Tenant | None = None
@@ -110,7 +110,9 @@ class WritingAttempt:
         link = self.link
         tenant = self._tenant = Tenant(self._id, link.key, self.options.lease, probe)
         lease = self._keeper.enter(tenant)
-        options = b"TTL", milliseconds(link.ttl), *self.options.words()
+        options = self.options.words()
+        if link.ttl is not None:
+            options += b"TTL", milliseconds(link.ttl)
         try:
             reply = await link.run(Retry.ONCE, b"BUS.TAKE", link.key, self._id, lease, *options)
         except Refused as refusal:
@@ -124,6 +126,8 @@ class WritingAttempt:
             raise StreamTaken(f"attempt {self.number} of {link.name} {state}: {_OPTIONS}")
         if outcome != "ok":
             raise self._loss(outcome)
+        if b"ttl" in reply:  # the stream's own, which may be shorter. Nodes of 0.9 don't report it
+            self.idle_s = reply[b"ttl"] / 1000 / _PROBES_PER_TTL
         self._keeper.assign_shard(tenant, reply[b"shard"])
         if self.options.again == "continue":
             self._earlier_count = reply[b"messages"]
