@@ -6,7 +6,7 @@ change them: its stored set was made of them.
 
 from __future__ import annotations
 
-from riverbus.commands import LevelSet, RevokeTokens, StepClock, WithdrawAccess
+from riverbus.commands import LevelSet, RevokeTokens, StepClock, StreamTake, StreamWrite, WithdrawAccess, WriterTerms
 from tests.golden import waiters
 
 BACK_S = 7200
@@ -17,4 +17,6 @@ ENTRIES_OF_16 = (
     RevokeTokens("16", "zoe", AHEAD_S),
     StepClock(2, -1000 * BACK_S),  # it moves all rows that are in the future
     WithdrawAccess("16", "zoe", AHEAD_S, "private-team"),
+    StreamWrite(b"kept expiry", "create", ttl_s=30 * 86400),
+    StreamTake(b"kept expiry", b"w1", WriterTerms(b"lease of 16"), is_default_ttl=True),
 )

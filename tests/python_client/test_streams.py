@@ -185,3 +185,63 @@ def test_the_sync_client_writes_and_reads_under_the_prefix_of_an_app():
             answer.write(object())
         with pytest.raises(StreamFailed):
             list(app.stream(bus, "b").read())
+
+
+DAY_S = 86400
+
+
+@virtual
+@pytest.mark.parametrize("again", [None, "restart", "continue"])
+@pytest.mark.parametrize("seconds", [-1, 600, 30 * DAY_S])
+async def test_a_default_writer_keeps_the_expiry_of_an_existing_stream(bus, seconds, again):
+    stream = App("key", "secret", prefix="").stream(bus, "a")
+    await bus.execute("XADD", stream.key, "*", "data", 1)
+    if seconds > 0:
+        await bus.execute("EXPIRE", stream.key, seconds)
+    await stream.create()
+    async with stream.writer(again=again) as answer:
+        await answer.write(2)
+    assert await bus.execute("TTL", stream.key) == seconds
+
+
+@virtual
+async def test_the_expiry_is_set_on_a_new_stream_or_on_request(bus):
+    await bus.stream("created").create()
+    for name in ("asked", "asked to create"):
+        await bus.execute("XADD", f"stream:{name}", "*", "data", 1)
+    await bus.stream("asked to create", ttl=70).create()
+    for stream in (bus.stream("written"), bus.stream("asked", ttl=60)):
+        async with stream.writer() as answer:
+            await answer.write(2)
+    names = "created", "written", "asked", "asked to create"
+    assert [await bus.execute("TTL", f"stream:{name}") for name in names] == [DAY_S, DAY_S, 60, 70]
+
+
+@virtual
+async def test_a_silent_default_writer_renews_the_ttl_of_the_attempt_before(bus):
+    with pytest.raises(ZeroDivisionError):
+        async with bus.stream("a", ttl=8).writer():
+            raise ZeroDivisionError
+    async with bus.stream("a").writer(again="restart") as answer:
+        await advance(20)
+        await answer.write(1)
+    assert await bus.execute("TTL", "stream:a") in (7, 8)
+
+
+@virtual
+async def test_create_sets_no_expiry_on_a_stream_that_another_client_creates_meanwhile(bus, monkeypatch):
+    call = Connection.call
+
+    def call_and_race(connection, command):
+        async def race():
+            reply = await call(connection, command)
+            monkeypatch.undo()
+            await bus.execute("XADD", "stream:a", "*", "data", 1)
+            return reply
+
+        is_last_check = b"TYPE" in command and connection is not bus._commander.usable
+        return asyncio.create_task(race()) if is_last_check else call(connection, command)
+
+    monkeypatch.setattr(Connection, "call", call_and_race)
+    await bus.stream("a").create()
+    assert [await bus.execute(command, "stream:a") for command in ("XLEN", "TTL")] == [1, -1]

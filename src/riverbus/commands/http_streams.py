@@ -26,6 +26,7 @@ _DATA = b"data"
 _pack_lengths = Struct("<3I").pack
 _WRITTEN = Struct("<B?4Q")
 _MARK = Struct("<Q")
+_MARK_AND_TTL = Struct("<QQ")
 
 
 class StreamProducer(NamedTuple):
@@ -121,6 +122,7 @@ class StreamWritten(NamedTuple):
     epoch: int  # the producer's epoch at the stream
     seq: int  # the producer's highest accepted number; with SEQUENCE_GAP the expected one
     mark: int = NO_MARK  # of the offset `tail`
+    ttl_ms: int = 0  # for a take with a default TTL: the TTL that the writer's requests renew, if there is one
 
     @property
     def has_appended(self) -> bool:
@@ -131,6 +133,7 @@ class StreamWritten(NamedTuple):
 _VERDICTS = tuple(StreamVerdict)
 pack_written = _WRITTEN.pack  # the fields of `StreamWritten` before the mark, with the tail as two numbers
 pack_mark = _MARK.pack  # follows them if the stream has a marking
+pack_mark_and_ttl = _MARK_AND_TTL.pack  # follows them instead in the reply to a take with a default TTL
 
 
 def written_of(reply: bytes) -> StreamWritten:
@@ -138,8 +141,8 @@ def written_of(reply: bytes) -> StreamWritten:
     verdict, is_closed, ms, seq, *producer = _WRITTEN.unpack_from(reply)
     tail = tuple.__new__(MessageId, (ms, seq))
     rest = reply[_WRITTEN.size :]
-    mark = _MARK.unpack(rest)[0] if rest else NO_MARK
-    return tuple.__new__(StreamWritten, (_VERDICTS[verdict], is_closed, tail, *producer, mark))
+    mark, ttl_ms = _MARK_AND_TTL.unpack(rest.ljust(_MARK_AND_TTL.size, b"\0")) if rest else (NO_MARK, 0)
+    return tuple.__new__(StreamWritten, (_VERDICTS[verdict], is_closed, tail, *producer, mark, ttl_ms))
 
 
 def stream_entry(message: bytes | memoryview) -> bytes:

@@ -14,7 +14,7 @@ from riverbus import limits
 from riverbus.commands.bounds import Count, Name
 from riverbus.commands.facts import WRITE, Order, command, stream_command
 from riverbus.commands.http_streams import StreamProducer, StreamVerdict, StreamWrite
-from riverbus.features import ANSWER_STEPS, STREAM_WRITERS
+from riverbus.features import ANSWER_STEPS, KEPT_EXPIRIES, STREAM_WRITERS
 from riverbus.messages import MessageId
 from riverbus.messages.http_streams import End, LeaseRequest
 
@@ -64,7 +64,7 @@ class WriterTerms(NamedTuple):
     Order.WRITE,
     keys=WRITE,
     log=26,
-    level=lambda it: ANSWER_STEPS if it.is_extended else STREAM_WRITERS,
+    level=lambda it: KEPT_EXPIRIES if it.is_default_ttl else ANSWER_STEPS if it.is_extended else STREAM_WRITERS,
     is_plain=True,
 )
 class StreamTake(NamedTuple):
@@ -81,11 +81,16 @@ class StreamTake(NamedTuple):
     must_exist: bool = False
     from_step: _Text = b""  # with "continue": the messages from this step on are replaced
     hooked_ends: tuple[End, ...] = ()  # those of OWN_ENDS that a webhook wants
+    is_default_ttl: bool = False  # the writer has named no TTL, so the one in `terms` applies only to a new stream
 
     @property
     def is_extended(self) -> bool:
         """True if it uses a field that level 12 lacks."""
         return bool(self.must_exist or self.from_step or self.hooked_ends)
+
+    def at_level(self, level: int) -> StreamTake:
+        """Returns the take as the log accepts it at a level. Before `KEPT_EXPIRIES`, every take sets the expiry."""
+        return self if level >= KEPT_EXPIRIES else self._replace(is_default_ttl=False)
 
 
 @command("", Order.WRITE, keys=WRITE, log=27, level=STREAM_WRITERS, is_plain=True, frees_space=True)
@@ -115,7 +120,7 @@ class LeaseRenew(NamedTuple):
 
 
 def _take_acts_as(it: BusTake) -> tuple[str, ...]:
-    """A writer's stream always expires. A restart removes all entries and groups, and a repeated step some entries."""
+    """A writer may set the expiry. A restart removes all entries and groups, and a repeated step some entries."""
     removing = ("xtrim", "xgroup|destroy") if it.again == "restart" else ("xdel",) if it.from_step else ()
     return "xadd", "pexpire", *removing
 
@@ -128,6 +133,7 @@ class BusTake(NamedTuple):
     again: Again = ""
     must_exist: bool = False
     from_step: bytes = b""
+    is_default_ttl: bool = False
 
 
 @stream_command("bus.step", Order.WRITE, keys=WRITE, acts_as=("xadd",))

@@ -171,3 +171,16 @@ async def test_a_writer_that_is_frozen_for_26_s_needs_a_longer_lease(fields, out
         await take(front, **fields)
         await advance(26)
         assert await write(front, 1, "late") == outcome
+
+
+@pytest.mark.parametrize(
+    ("created_with", "fields", "sliding", "ttl_ms"),
+    [("2592000", {}, "2592000", 2_592_000_000), ("60", {"writer_ttl": 9000}, None, 9000)],
+)
+async def test_a_take_replaces_the_ttl_of_a_stream_only_if_it_names_one(created_with, fields, sliding, ttl_ms):
+    async with streaming() as front:
+        await front.client.delete(URL, headers=SECRET)
+        assert (await front.client.put(URL, headers=WRITER | {"stream-ttl": created_with})).status_code == 201
+        assert (await take(front, **fields))["ttl"] == ttl_ms
+        await write(front, 1, "Hel", writer_end="complete")
+        assert (await front.client.head(URL, headers=SECRET)).headers.get("stream-ttl") == sliding

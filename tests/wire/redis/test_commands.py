@@ -88,7 +88,7 @@ def reply(line: str) -> object:
         ),
         (
             "BUS.TAKE s w l AGAIN step STEP a NOMKSTREAM",
-            commands.BusTake(b"s", b"w", commands.WriterTerms(b"l"), "continue", True, b"a"),
+            commands.BusTake(b"s", b"w", commands.WriterTerms(b"l"), "continue", True, b"a", is_default_ttl=True),
         ),
         ("BUS.STEP s w 1 2 a", commands.BusStep(b"s", (b"w", 1, 2), b"a")),
         ("BUS.APPEND s w 1 2 m", commands.BusAppend(b"s", (b"w", 1, 2), (commands.stream_entry(b"m"),))),

@@ -26,7 +26,7 @@ _ERRORS[StreamVerdict.OTHER_TYPE] = WRONG_TYPE
 
 def bus_take(session: Session, command: commands.BusTake) -> Reply:
     pusher = session.registry.applied.web_clients
-    take = StreamTake(**command._asdict())
+    take = StreamTake(**command._asdict()).at_level(session.backend.view.level)
     return _submit(session, take if pusher is None else pusher.with_hooks(take))
 
 
@@ -71,6 +71,7 @@ def _plan(session: Session, write: StreamTake | StreamWrite) -> Plan:
     reply: dict[Reply, Reply] = {b"outcome": outcome, b"id": written.tail.to_bytes()}
     if isinstance(write, StreamTake):
         reply |= {b"attempt": written.epoch, b"messages": written.seq, b"shard": shard}
+        reply[b"ttl"] = written.ttl_ms or write.terms.ttl_ms
     return reply
 
 

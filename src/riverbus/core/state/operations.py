@@ -166,8 +166,8 @@ def _encode_calls(command: Any) -> bytes:
 
 
 def _encode_take(command: Any) -> bytes:
-    """Encodes a `StreamTake`. Unless it is extended, it has the form that level 12 can read."""
-    return _encode(command if command.is_extended else command[:5])
+    """Encodes a `StreamTake`. Unused fields at its end are left out, because lower levels can't read them."""
+    return _encode(command if command.is_default_ttl else command[:8] if command.is_extended else command[:5])
 
 
 def _decode_calls(data: bytes) -> ScriptCalls:

@@ -99,7 +99,7 @@ def refusal(verdict: StreamVerdict) -> Response:
 
 def of_write(command: Change, written: StreamWritten) -> Response:
     """Returns the response to a write or a deletion of a stream. The caller adds `Location`."""
-    verdict, is_closed, tail, epoch, seq, mark = written
+    verdict, is_closed, tail, epoch, seq, mark, _ = written
     if verdict is not _DONE and verdict is StreamVerdict.ABSENT:
         return _absent(command.key)
     position = _NEXT + offset_text(tail, mark)

@@ -252,7 +252,7 @@ class StreamRoutes:
             )
         command = writers.read_request(exchange.app, key, request.headers, request.body)
         if isinstance(command, StreamTake):
-            return self._pusher.with_hooks(command)
+            return self._pusher.with_hooks(command.at_level(self._core.registry.backend.view.level))
         return command
 
     def _on_written(self, attempts: Sequence[PendingWrite[Exchange]], outcomes: Sequence[Outcome]) -> None:

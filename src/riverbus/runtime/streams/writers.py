@@ -29,7 +29,8 @@ def response_of(command: Change, written: StreamWritten, shard: int) -> Response
         return responses.refusal(written.verdict)
     fields: dict[str, object] = {"outcome": outcome, "id": str(written.tail)}
     if isinstance(command, StreamTake):
-        fields |= {"attempt": written.epoch, "messages": written.seq, "shard": shard, "ttl": command.terms.ttl_ms}
+        fields |= {"attempt": written.epoch, "messages": written.seq, "shard": shard}
+        fields["ttl"] = written.ttl_ms or command.terms.ttl_ms
     return _json(fields)
 
 

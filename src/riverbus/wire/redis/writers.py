@@ -46,7 +46,8 @@ def parse_take(args: list[bytes]) -> commands.BusTake:
     terms = writer_fields.read_terms(args[3], fields)
     again = writer_fields.read_again(fields)
     from_step = writer_fields.read_from_step(fields)
-    return commands.BusTake(writable_key(args[1]), writer, terms, again, "nomkstream" in fields, from_step)
+    key = writable_key(args[1])
+    return commands.BusTake(key, writer, terms, again, "nomkstream" in fields, from_step, "ttl" not in fields)
 
 
 @_with_error_replies

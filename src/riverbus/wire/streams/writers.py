@@ -40,7 +40,8 @@ def read_request(app: App, key: bytes, headers: Headers, body: bytes) -> StreamT
         terms = writer_fields.read_terms(lease, fields, ttl_ms)
         again = writer_fields.read_again(fields)
         from_step = writer_fields.read_from_step(fields)
-        return StreamTake(key, writer, terms, again, must_exist=action == b"take-existing", from_step=from_step)
+        take = StreamTake(key, writer, terms, again, must_exist=action == b"take-existing", from_step=from_step)
+        return take._replace(is_default_ttl="ttl" not in fields)
     except ValueError as error:
         raise BadRequest(Cause.WRITER_REQUEST_INVALID(problem=error)) from None
 

@@ -6,7 +6,7 @@ import pytest
 
 from riverbus import commands as c
 from riverbus import limits
-from riverbus.core.model.levels import STREAM_WRITERS
+from riverbus.core.model.levels import KEPT_EXPIRIES, STREAM_WRITERS
 from riverbus.core.state.backup import slices_of
 from riverbus.core.state.operations import refusal_at
 from riverbus.core.state.restore import fed_with
@@ -170,3 +170,21 @@ def test_leases_follow_any_command_and_come_back_from_a_snapshot(shard, seed):
             copy = fed_with(list(slices_of(shard.machine)), shard.machine.catalog.archive.volume).finish()
             copy.invariants()
             assert holders(copy) == holders(shard.machine)
+
+
+def test_a_default_ttl_is_logged_only_once_the_upgrade_is_finalized():
+    default = take(1)._replace(is_default_ttl=True)
+    assert refusal_at(KEPT_EXPIRIES - 1, default) is not None
+    assert (default.at_level(KEPT_EXPIRIES - 1), default.at_level(KEPT_EXPIRIES)) == (take(1), default)
+
+
+@pytest.mark.parametrize("again", ["", "restart"])
+def test_a_writer_with_a_default_ttl_keeps_and_renews_a_sliding_ttl(shard, again):
+    shard.send(put(b"s", b"1", ttl_s=80))
+    assert shard.send(take(1, again)._replace(is_default_ttl=True)) == "DONE"
+    assert shard.written.ttl_ms == 80_000
+    before = shard.facts(b"s").expire_ms
+    shard.at_ms += 40_000
+    assert shard.send(write(1, 1)) == "DONE"
+    assert shard.facts(b"s").ttl_s == 80
+    assert shard.facts(b"s").expire_ms >= before + 40_000

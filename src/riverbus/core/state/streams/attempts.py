@@ -15,6 +15,9 @@ unknowingly combining the output of two attempts.
 
 The stream also becomes a new incarnation if "continue" names a step, which removes the messages from that step onward
 (steps.py).
+
+A writer sets the expiry if it creates the stream or names a TTL. Otherwise the stream keeps its expiry, even if it is
+replaced, and the writer continues to renew the TTL of the previous attempt.
 """
 
 from __future__ import annotations
@@ -30,13 +33,13 @@ from riverbus.core.state.channels.history import Id
 from riverbus.core.state.keys import stream_generations
 from riverbus.core.state.keys.base import BaseKeyspace
 from riverbus.core.state.keys.commands import expire
-from riverbus.core.state.keys.key import OF_XADD, WriterState
+from riverbus.core.state.keys.key import NO_EXPIRY, OF_XADD, StreamKey, WriterState
 from riverbus.core.state.streams import steps
 from riverbus.core.state.streams.ends import reported_failure
 from riverbus.core.state.streams.http_writes import create_admitted
 from riverbus.core.state.streams.stream import COST_MAX, Found, find, lack_of_room
 from riverbus.core.state.streams.trimming import delete
-from riverbus.core.state.streams.writers import verdict_of
+from riverbus.core.state.streams.writers import keep_stream, verdict_of
 from riverbus.core.state.streams.written import verdict_alone, without_stream, written
 from riverbus.messages import ID_MAX, ErrorReply, Reply
 from riverbus.messages.http_streams import FAILURES, End
@@ -47,14 +50,17 @@ def stream_take(space: BaseKeyspace, command: StreamTake) -> Reply:
     if isinstance(found, ErrorReply) or (found is None and command.must_exist):
         return without_stream(found)
     if found is not None and (verdict := _judge(found, command, space.level)) is not Verdict.DONE:
-        return _reply(found, verdict)
+        return _reply(found, verdict, command)
     if space.leases.count(command.terms.lease) >= limits.LEASE_STREAMS_MAX:
         return verdict_alone(Verdict.LEASE_FULL)
     writer = _next_writer(None if found is None else found.key.writer, command)
+    keeps_expiry = found is not None and command.is_default_ttl
+    if found is not None and keeps_expiry:
+        writer = replace(writer, terms=writer.terms._replace(ttl_ms=_ttl_of_writer(found.key)))
     if found is not None and command.from_step:
         verdict = steps.judge_repeat(writer, command.from_step, found.channel)
         if verdict is not Verdict.DONE:
-            return _reply(found, verdict)
+            return _reply(found, verdict, command)
     if (refusal := _lack_of_room(space, command.key, writer)) is not None:
         return refusal
     with space.entry.admitted():
@@ -62,9 +68,12 @@ def stream_take(space: BaseKeyspace, command: StreamTake) -> Reply:
     if command.from_step:
         writer = _repeat_step(space, found, writer, command.from_step)
     space.set_writer(key, replace(writer, messages=channel.length, last_id=channel.last_id))
-    expire(space, Expire(key.name, command.terms.ttl_ms, is_absolute=False))
+    if keeps_expiry:
+        keep_stream(space, key, writer)
+    else:
+        expire(space, Expire(key.name, command.terms.ttl_ms, is_absolute=False))
     space.event("t", "xtake", key.name)
-    return _reply(found, Verdict.DONE)
+    return _reply(found, Verdict.DONE, command)
 
 
 def _judge(found: Found, command: StreamTake, level: int) -> Verdict:
@@ -102,6 +111,11 @@ def _next_writer(before: WriterState | None, command: StreamTake) -> WriterState
     return replace(writer, steps=before.steps, replaced_below=before.replaced_below)
 
 
+def _ttl_of_writer(key: StreamKey) -> int:
+    """Returns the TTL that the stream's last attempt has renewed, or 0."""
+    return key.writer.terms.ttl_ms if key.writer is not None and key.writer.attempt else 0
+
+
 def _lack_of_room(space: BaseKeyspace, name: bytes, writer: WriterState) -> ErrorReply | None:
     """Returns the error if the key does not fit. With a lease it is in memory, even if its stream is on disk."""
     log = space.store.log_of(name)
@@ -123,8 +137,20 @@ def _open(space: BaseKeyspace, found: Found | None, command: StreamTake) -> Foun
             if is_closed:
                 _reopen(space, found)
             return found
+        if command.is_default_ttl:
+            return _replace_keeping_expiry(space, key)
         space.remove(key)
     return create_admitted(space, OF_XADD, StreamWrite(command.key, "create"))
+
+
+def _replace_keeping_expiry(space: BaseKeyspace, key: StreamKey) -> Found:
+    state, expire_ms, is_dated = key.http or OF_XADD, key.expire_ms, key.is_dated
+    space.remove(key)
+    sliding = replace(OF_XADD, ttl_s=state.ttl_s, is_default_ttl=state.is_default_ttl)
+    found = create_admitted(space, sliding, StreamWrite(key.name, "create"))
+    if expire_ms != NO_EXPIRY:
+        space.set_deadline(found.key, expire_ms, is_dated)
+    return found
 
 
 def _reopen(space: BaseKeyspace, found: Found) -> None:
@@ -158,7 +184,8 @@ def _take_back(space: BaseKeyspace, found: Found, ids: list[Id]) -> None:
         group.entries_read = min(group.entries_read, channel.added)
 
 
-def _reply(found: Found, verdict: Verdict) -> bytes:
+def _reply(found: Found, verdict: Verdict, command: StreamTake) -> bytes:
     key, channel = found
     attempt = 0 if key.writer is None else key.writer.attempt
-    return written(key, channel.last_id, verdict, (attempt, channel.length))
+    ttl_ms = (_ttl_of_writer(key) or 1000 * ((key.http or OF_XADD).ttl_s or 0)) if command.is_default_ttl else 0
+    return written(key, channel.last_id, verdict, (attempt, channel.length), ttl_ms)

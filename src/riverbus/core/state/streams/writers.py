@@ -18,7 +18,7 @@ from riverbus.core.state.keys.commands import expire
 from riverbus.core.state.keys.key import StreamKey, WriterState
 from riverbus.core.state.streams import ends, http_producers, steps
 from riverbus.core.state.streams.append import append
-from riverbus.core.state.streams.stream import Found
+from riverbus.core.state.streams.stream import Found, renew
 from riverbus.core.state.streams.written import verdict_alone, written
 from riverbus.messages import XADD, ErrorReply, Reply
 from riverbus.messages.http_streams import End
@@ -57,7 +57,7 @@ def _give_up(space: BaseKeyspace, key: StreamKey, writer: WriterState, failure: 
     """Ends the attempt whatever the request's number is: the writer may not know what became of its last append."""
     if writer.end:
         return Verdict.DUPLICATE if writer.end == failure else verdict_of(writer.end)
-    _keep_stream(space, key, writer)
+    keep_stream(space, key, writer)
     ends.fail_attempt(space, key, writer, failure)
     return Verdict.DONE
 
@@ -83,7 +83,7 @@ def _append(
             return refusal
         writer = replace(writer, producer=producer, messages=writer.messages + len(bodies), last_id=channel.last_id)
         space.set_writer(key, writer)
-    _keep_stream(space, key, writer)
+    keep_stream(space, key, writer)
     if command.closes:
         ends.end_stream(space, key, replace(writer, producer=producer), "complete")
     return Verdict.DONE
@@ -95,13 +95,18 @@ def _mark_step(space: BaseKeyspace, found: Found, writer: WriterState, name: byt
     if not space.admits_stream(steps.MARK_BYTES):
         return replies.OUT_OF_MEMORY
     space.set_writer(found.key, steps.with_mark(writer, name, found.channel.last_id))
-    _keep_stream(space, found.key, writer)
+    keep_stream(space, found.key, writer)
     return Verdict.DONE
 
 
-def _keep_stream(space: BaseKeyspace, key: StreamKey, writer: WriterState) -> None:
-    """Postpones the stream's expiry, once a part of its TTL has passed. A later one that somebody gave it stays."""
+def keep_stream(space: BaseKeyspace, key: StreamKey, writer: WriterState) -> None:
+    """Postpones the stream's expiry, once a part of its TTL has passed. A later one that somebody gave it stays.
+
+    A writer whose TTL is 0 has kept the stream's own expiry, and only renews a sliding TTL.
+    """
     ttl_ms = writer.terms.ttl_ms
+    if not ttl_ms and key.http is not None and key.http.ttl_s is not None:
+        renew(space, key, key.http.ttl_s)
     left_ms = key.expire_ms - space.entry.time_ms
     if 0 < left_ms < ttl_ms - ttl_ms // _RENEWALS_PER_TTL:
         expire(space, Expire(key.name, ttl_ms, is_absolute=False))
