@@ -8,11 +8,22 @@ from riverbus.client.installation import NATIVE, remedy
 
 
 def run() -> None:
-    """Runs the `riverbus` command. If only the Python client is installed, it says what is missing."""
+    """Runs the `riverbus` command. If the installation or Python itself is incomplete, it says what is missing."""
+    try:
+        _run()
+    except ImportError as error:
+        from riverbus.runtime.config import interpreter
+
+        if error.name not in interpreter.OPTIONAL_MODULES:
+            raise
+        sys.exit(f"riverbus: this command {interpreter.explanation(error.name)}")
+
+
+def _run() -> None:
     try:
         from riverbus.cli.main import main
     except ModuleNotFoundError as missing:
-        if missing.name is None or missing.name.startswith("riverbus"):
+        if missing.name is None or missing.name.startswith("riverbus") or missing.name in sys.stdlib_module_names:
             raise
         sys.exit(
             f"riverbus: there is no {missing.name}: only the Python client is installed. "

@@ -18,7 +18,7 @@ from typing import Any, get_args
 
 from pydantic import BaseModel, ValidationError
 
-from riverbus.runtime.config import apps, container, lint, upgrade
+from riverbus.runtime.config import apps, container, interpreter, lint, upgrade
 from riverbus.runtime.config.apps import AppSection, with_variables
 from riverbus.runtime.config.backup_section import Backup, Secret
 from riverbus.runtime.config.complaints import complaint
@@ -170,7 +170,14 @@ def _admin_exposures(config: Config) -> list[str]:
 
 
 def node_problems(config: Config) -> list[str]:
-    return [*contradictions(config), *exposures(config)]
+    return [*contradictions(config), *exposures(config), *_missing_modules(config)]
+
+
+def _missing_modules(config: Config) -> list[str]:
+    # An embedded bus leaves the allocator of its host process alone, so it needs no ctypes.
+    of_process = [] if config.is_for_development else interpreter.missing("_ctypes", "a node")
+    of_backups = [] if config.backup.to is None else interpreter.missing("_zstd", "backup.to: compressing backups")
+    return [*of_process, *of_backups]
 
 
 def edge_problems(config: Config) -> list[str]:
@@ -192,7 +199,7 @@ def edge_problems(config: Config) -> list[str]:
         problems.append("gateway.listen: must not be set on an edge, because only nodes accept edges")
     elif (gateway.tls.cert is None) != (gateway.tls.key is None):
         problems.append("gateway.tls: cert and key must be set together, got only one")
-    return [*problems, *_admin_exposures(config)]
+    return [*problems, *_admin_exposures(config), *interpreter.missing("_ctypes", "an edge")]
 
 
 # --- reading it -------------------------------------------------------------------------------------------------------

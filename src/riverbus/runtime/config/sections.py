@@ -634,6 +634,10 @@ class Config(BaseSettings):
         return config
 
     @property
+    def is_for_development(self) -> bool:
+        return self._is_for_development
+
+    @property
     def apps(self) -> tuple[App, ...]:
         """The configured apps. If there are none, a node for development has the built-in app.
 
