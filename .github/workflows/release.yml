@@ -37,12 +37,12 @@ jobs:
             --expression "s#\]\(([^):]+)\)#]($address/blob/$GITHUB_REF_NAME/\1)#g" README.md
           printf '\n[project.urls]\nRepository = "%s"\n' "$address" >> pyproject.toml
       - run: make wheel
-      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
+      - uses: actions/upload-artifact@cf430e030ddbb5b0abf93d22962f4752f3646cd9 # v7.0.2
         with:
           name: package-${{ runner.arch }}
           path: dist/*-abi3-*.whl
           if-no-files-found: error
-      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
+      - uses: actions/upload-artifact@cf430e030ddbb5b0abf93d22962f4752f3646cd9 # v7.0.2
         if: runner.arch == 'X64'
         with:
           name: package-any
@@ -52,7 +52,7 @@ jobs:
           if-no-files-found: error
       - run: npm pack ./src/riverbus/js
         if: runner.arch == 'X64'
-      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
+      - uses: actions/upload-artifact@cf430e030ddbb5b0abf93d22962f4752f3646cd9 # v7.0.2
         if: runner.arch == 'X64'
         with:
           name: javascript
@@ -75,23 +75,22 @@ jobs:
       - run: .ci/prepare-macos
         env:
           GH_TOKEN: ${{ github.token }}
-      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
+      - uses: actions/download-artifact@9000827ccba6bdab643e8b6fd33ac0654aef8333 # v8.0.2
         with:
           name: package-any
           path: source
       - name: Build the wheel from the source distribution
         run: |
           "$PYTHON" -m venv bus
-          bus/bin/pip install --constraint requirements.lock --requirement requirements-run.lock \
-            pytest pytest-asyncio pytest-timeout hypothesis
+          bus/bin/pip install --requirement requirements.lock
           tar -xf source/*.tar.gz -C source --strip-components 1
           cd source
           ../bus/bin/maturin build --release --locked --out ../dist
       - name: Run a node from it
         run: |
           bus/bin/pip install dist/*.whl
-          bus/bin/python -m pytest -m 'not full' tests/system
-      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
+          TMPDIR=/tmp bus/bin/python -m pytest -m 'not variation' tests/system  # a short path, for sockets
+      - uses: actions/upload-artifact@cf430e030ddbb5b0abf93d22962f4752f3646cd9 # v7.0.2
         with:
           name: package-macos-${{ runner.arch }}
           path: dist/*.whl
@@ -107,7 +106,7 @@ jobs:
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with: {persist-credentials: false}
-      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
+      - uses: actions/download-artifact@9000827ccba6bdab643e8b6fd33ac0654aef8333 # v8.0.2
         with:
           name: package-${{ runner.arch }}
           path: dist
@@ -126,7 +125,7 @@ jobs:
         run: |
           docker tag riverbus "riverbus:${RUNNER_ARCH,,}"
           docker save --output "${RUNNER_ARCH,,}.tar" "riverbus:${RUNNER_ARCH,,}"
-      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
+      - uses: actions/upload-artifact@cf430e030ddbb5b0abf93d22962f4752f3646cd9 # v7.0.2
         with:
           name: image-${{ runner.arch }}
           path: "*.tar"
@@ -143,17 +142,17 @@ jobs:
       packages: write
       id-token: write
     steps:
-      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
+      - uses: actions/download-artifact@9000827ccba6bdab643e8b6fd33ac0654aef8333 # v8.0.2
         with:
           pattern: package-*
           path: dist
           merge-multiple: true
-      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
+      - uses: actions/download-artifact@9000827ccba6bdab643e8b6fd33ac0654aef8333 # v8.0.2
         with:
           pattern: image-*
           path: images
           merge-multiple: true
-      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
+      - uses: actions/download-artifact@9000827ccba6bdab643e8b6fd33ac0654aef8333 # v8.0.2
         with:
           name: javascript
           path: javascript  # all of dist/ goes to PyPI
@@ -169,7 +168,7 @@ jobs:
             docker push "$image-$arch"
           done
           docker buildx imagetools create --tag "$image" "$image-x64" "$image-arm64"
-      - uses: pypa/gh-action-pypi-publish@ed0c53931b1dc9bd32cbe73a98c7f6766f8a527e # v1.13.0
+      - uses: pypa/gh-action-pypi-publish@7245906fb61fa33a13554f9d5fb856fe61758086 # v1.14.3
       - name: Make the page
         env:
           GH_TOKEN: ${{ github.token }}

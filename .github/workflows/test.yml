@@ -21,8 +21,15 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with: {persist-credentials: false, fetch-depth: 0}  # `make upgrade` builds an earlier commit
       - uses: ./.github/actions/toolchains
-      # As root, it installs the system's packages that the tests need.
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/run ${{ inputs.all && 'all' || '' }}
+      - uses: actions/setup-go@d8cbb8045d7f43706b9177cceb36c1f91a6644d5 # v7.1.0
+        with: {go-version: "1.27", cache: false}
+      - uses: actions/setup-java@d1374f8ac74474200d16ef8ecee22c7ae7a51880 # v6.3.0
+        with: {distribution: temurin, java-version: "25"}
+      # As root, it installs the system's packages that the tests need. sudo drops the variables of the setup actions,
+      # and the Rust tests find libpython only through LD_LIBRARY_PATH.
+      - run: >-
+          sudo env "PATH=$PATH" "HOME=$HOME" "LD_LIBRARY_PATH=$LD_LIBRARY_PATH" "JAVA_HOME=$JAVA_HOME"
+          .ci/run ${{ inputs.all && 'all' || '' }}
 
   macos:
     runs-on: macos-15
