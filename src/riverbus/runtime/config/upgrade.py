@@ -3,6 +3,9 @@
 Some defaults of 0.8 granted access that now needs a setting. A configuration that relied on such a default is still
 valid, so `riverbus config check` prints a note. The notes are derived from the unvalidated settings, so that one run
 reports them together with all errors.
+
+An operator follows this advice while the old release still runs, and may roll back to it. Advice must therefore be
+valid on the old release too, or say that it is for the time after the upgrade.
 """
 
 from __future__ import annotations
@@ -23,7 +26,8 @@ _APP_NOTES = {
     ),
     "open_history": (
         "is not set, so subscribers of private and presence channels can't read events from before they subscribed, "
-        "unless a token has rights.history. List the channels that need earlier events, or write `open_history = []`"
+        "unless a token has rights.history. Release 0.8 rejects this setting, so add it only when you will no longer "
+        "start 0.8. Then list the channels that need earlier events, or write `open_history = []`"
     ),
 }
 _WITHOUT_APP = (
