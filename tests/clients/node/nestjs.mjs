@@ -1,10 +1,9 @@
 // NestJS microservices over Redis: a service on one node answers requests and takes events of a client on another.
 import "reflect-metadata";
-import microservices from "@nestjs/microservices";
+import { ClientProxyFactory, ServerRedis, Transport } from "@nestjs/microservices";
 import { firstValueFrom, toArray } from "rxjs";
 import { URLS, named, tell, until } from "./outcome.mjs";
 
-const { ClientProxyFactory, ServerRedis, Transport } = microservices;
 const place = (url) => ({ host: new URL(url).hostname, port: Number(new URL(url).port) });
 
 await tell(async () => {
