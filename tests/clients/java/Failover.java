@@ -14,9 +14,8 @@ import java.util.function.Consumer;
 import java.util.stream.Collectors;
 import redis.clients.jedis.DefaultJedisClientConfig;
 import redis.clients.jedis.HostAndPort;
-import redis.clients.jedis.JedisCluster;
 import redis.clients.jedis.JedisPubSub;
-import redis.clients.jedis.JedisSentineled;
+import redis.clients.jedis.RedisSentinelClient;
 import redis.clients.jedis.UnifiedJedis;
 
 public class Failover {
@@ -100,9 +99,10 @@ public class Failover {
     if (role.equals("subscribe")) config.clientName(NAME).socketTimeoutMillis(0);
     UnifiedJedis client = switch (mode) {
       case "sentinel" ->
-          new JedisSentineled(MASTER, config.build(), places, DefaultJedisClientConfig.builder().build());
-      case "cluster" -> new JedisCluster(places, config.build());
-      default -> new UnifiedJedis(places.iterator().next(), config.build());
+          RedisSentinelClient.builder().masterName(MASTER).sentinels(places).clientConfig(config.build()).build();
+      case "cluster" -> // Lettuce has a class of this name too
+          redis.clients.jedis.RedisClusterClient.builder().nodes(places).clientConfig(config.build()).build();
+      default -> throw new IllegalArgumentException(mode);
     };
     if (role.equals("publish")) publish(number -> client.publish(CHANNEL, number));
     while (true) {
