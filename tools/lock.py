@@ -17,7 +17,7 @@ ROOT = Path(__file__).resolve().parent.parent
 INSTALLER = "pip>=25.1,<27"  # what a new venv brings may be too old for dependency groups, which maturin hands to it
 OURS = Path("requirements.lock")
 RUN = Path("requirements-run.lock")
-CLIENT_FOLDERS = ("ai", "ai/oldest", "ai/oldest_guarded", "clients", "programs")
+CLIENT_FOLDERS = ("ai", "ai/oldest", "ai/oldest_guarded", "clients", "programs", "programs/with_redis_5")
 CLIENTS = tuple(Path(f"tests/{folder}/requirements.lock") for folder in CLIENT_FOLDERS)
 SITE = Path("tools/site/requirements.lock")
 HEADS = {

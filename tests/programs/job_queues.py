@@ -10,12 +10,10 @@ import subprocess
 import sys
 from pathlib import Path
 
-import arq
 import celery
 import dramatiq
 import redis
 import rq
-from arq.connections import RedisSettings
 from dramatiq.brokers.redis import RedisBroker
 from redis.backoff import NoBackoff
 from redis.retry import Retry
@@ -45,10 +43,13 @@ async def arq_job(_, number):
     job(number)
 
 
-class ArqWorker:
-    functions = [arq_job]
-    job_completion_wait = PATIENCE_S  # otherwise SIGTERM cancels the last job while it stores its result
-    redis_settings = RedisSettings.from_dsn(URL)
+if NAME == "arq":  # the other queues run without its folder (with_redis_5/requirements.txt)
+    import arq
+
+    class ArqWorker:
+        functions = [arq_job]
+        job_completion_wait = PATIENCE_S  # otherwise SIGTERM cancels the last job while it stores its result
+        redis_settings = arq.connections.RedisSettings.from_dsn(URL)
 
 
 WORKERS = {

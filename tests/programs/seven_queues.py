@@ -6,15 +6,17 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import pytest
 
 from tests.kit.deadlines import deadline
-from tests.programs.scenario import ASYNQ, HERE, NODE, PATIENCE_S, QUEUES_PYTHON, node_script, started
+from tests.programs.scenario import ASYNQ, CLIENTS, HERE, NODE, PATIENCE_S, QUEUES_PYTHON, node_script, started
 
-needs_queues = pytest.mark.needs("node", NODE / "node_modules", QUEUES_PYTHON, ASYNQ)
+ARQ = CLIENTS / "arq"
+needs_queues = pytest.mark.needs("node", NODE / "node_modules", QUEUES_PYTHON, ARQ, ASYNQ)
 
 
 @asynccontextmanager
 async def working_queues(node, path):
     """Yields a function that waits for progress of all. In the end each has done every job once, and seen no error."""
-    commands = dict.fromkeys(("celery", "rq", "arq", "dramatiq"), (QUEUES_PYTHON, HERE / "job_queues.py"))
+    commands = dict.fromkeys(("celery", "rq", "dramatiq"), (QUEUES_PYTHON, HERE / "job_queues.py"))
+    commands["arq"] = ("env", f"PYTHONPATH={ARQ}", *commands["rq"])
     commands |= dict.fromkeys(("bull", "bullmq"), node_script("bull.mjs")) | {"asynq": (ASYNQ,)}
     path.mkdir(exist_ok=True)
     async with AsyncExitStack() as stack:

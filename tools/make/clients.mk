@@ -4,7 +4,7 @@
 NPM_CI := npm ci --no-audit --no-fund --ignore-scripts --loglevel=error
 REDIS_5 := redis==5.2.1  # for broadcaster 0.3.1, which loses its first subscriber with redis-py 8 even on Redis
 
-clients: $(addprefix $(CLIENTS)/., python queues ai node programs site vite axe chat go asynq mobile php ruby suites)  ## Install the third-party clients and applications that the full tier runs
+clients: $(addprefix $(CLIENTS)/., python queues arq ai node programs site vite axe chat go asynq mobile php ruby suites)  ## Install the third-party clients and applications that the full tier runs
 
 old-clients: $(addprefix $(CLIENTS)/., ai-oldest ai-oldest-guarded)  ## Install the oldest supported AI frameworks, for `make test-variations`
 
@@ -16,14 +16,15 @@ $(CLIENTS)/.python: tests/clients/requirements.lock
 	@touch $@
 
 $(CLIENTS)/.queues: tests/programs/requirements.lock | $(CLIENTS)/.python
-	$(PYTHON) -m venv $(CLIENTS)/queues
+	$(PYTHON) -m venv --clear $(CLIENTS)/queues
 	$(CLIENTS)/queues/bin/python -m pip install --quiet --disable-pip-version-check --requirement $<
 	@touch $@
 
+$(CLIENTS)/.arq: tests/programs/with_redis_5/requirements.lock
 $(CLIENTS)/.ai: tests/ai/requirements.lock
 $(CLIENTS)/.ai-oldest: tests/ai/oldest/requirements.lock
 $(CLIENTS)/.ai-oldest-guarded: tests/ai/oldest_guarded/requirements.lock
-$(addprefix $(CLIENTS)/., ai ai-oldest ai-oldest-guarded): $(CLIENTS)/.%: | $(VENV)/.python
+$(addprefix $(CLIENTS)/., arq ai ai-oldest ai-oldest-guarded): $(CLIENTS)/.%: | $(VENV)/.python
 	rm -rf $(CLIENTS)/$*
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --requirement $^ --target $(CLIENTS)/$*
 	@touch $@

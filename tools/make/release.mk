@@ -38,7 +38,7 @@ upgrade: setup clients $(OLD_RELEASE)  ## Build the previous release, and test a
 
 # pip can't resolve to the lowest versions, so uv does. The package itself is the one that `setup` built in place.
 LOWEST := .venv-lowest
-UV := uv==0.13.15
+UV := uv==0.14.1
 
 lowest: setup  ## Run the quick tests with the lowest allowed dependency versions
 	$(BIN)/python -m venv --clear $(LOWEST)
