@@ -445,7 +445,7 @@ async def test_a_body_in_an_encoding_that_is_not_read_gets_415(tmp_path) -> None
 
 
 @pytest.mark.parametrize("taken", ["1", "stream"])
-async def test_the_built_in_app_ends_only_if_an_app_takes_its_names(tmp_path, taken) -> None:
+async def test_the_built_in_app_is_absent_only_while_an_app_has_its_names(tmp_path, taken) -> None:
     async with running(tmp_path, for_development=True) as site:
         pusher = site.node.engine.pusher
         assert [app["source"] for app in (await site.get())["apps"]] == ["built-in"]
@@ -455,8 +455,12 @@ async def test_the_built_in_app_ends_only_if_an_app_takes_its_names(tmp_path, ta
         public = {"id": "1", "key": "app-key", "secret": "app-secret"}
         assert [await site.publish(each) for each in (SHOP, public, public | {"id": "7"})] == [200, 200, 401]
         assert await site.publish(public, "7@riverbus:news") == 400
-        await site.post(id=taken)
+        added = await site.post(id=taken)
         assert await site.greeting("app-key") == 4001
+        await site.post(f"/{taken}/remove")
+        assert (await site.get("/1"))["source"] == "built-in"
+        assert [await site.publish(each) for each in (public, added)] == [200, 401]
+        assert await site.greeting(added["key"]) == 4001
 
 
 async def test_stream_idle_of_an_added_app_abandons_a_stream_at_the_printed_url(tmp_path) -> None:

@@ -81,9 +81,11 @@ class AddedApps:
 
 
 def _is_displaced(built_in: App, table: AppTable) -> bool:
-    """True if an added app has taken the built-in app's id, or the prefix of its streams."""
-    streams = built_in.stream_prefix.decode()
-    return table.collision(AppNames(built_in.id, built_in.key, streams, streams)) is not None
+    """True while an added app has the built-in app's ID, or the ID that reserves the prefix of its streams.
+
+    A removed app's data needs no protection from the built-in app, because any Redis client may read that data too.
+    """
+    return built_in.id in table.present or built_in.stream_prefix.decode().removesuffix(":") in table.present
 
 
 def collision_of(configured: App, table: AppTable) -> str | None:
