@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
 import pytest
@@ -67,6 +68,13 @@ def test_a_path_finds_values_in_json_and_in_fields(node: FakeNode, text: str, fo
     ("text", "body"),
     [
         ("иван", '{"name":"Иван"}'),
+        ("МОСКВА", r'{"data":"{\"city\":\"\\u041c\\u043e\\u0441\\u043a\\u0432\\u0430\"}"}'),
+        ("Payment failed", "PAYMENT FAILED"),
+        ("STRASSE", "Straße"),
+        ("Οδός", "ΟΔΌΣ"),
+        ("istanbul", "İSTANBUL"),
+        ("ABC 1", "\uff41\uff42\uff43\u00a01"),
+        ('"a": 1, "b"', '{"a":1,"b":2}'),
         ("иван", r'{"name":"\u0418\u0432\u0430\u043D"}'),
         ("García", r'{"name":"Garc\u00eda"}'),
         (r"Garc\u00eda", r'{"name":"Garc\u00eda"}'),
@@ -87,10 +95,50 @@ def test_a_search_finds_the_text_as_a_person_reads_it(node, text, body):
     assert texts(told(node, "history", channel="c", text=text)) == [body]
 
 
+@pytest.mark.parametrize(
+    ("value", "matching", "others"),
+    [
+        ("10.50", ["10.50", "10.5", "1.05e1", '"10.50"', '"10.5"'], ["10.51", "105", '"10.50 EUR"', "1e" + "9" * 30]),
+        ("1", ["1", "1.0"], ["true", '"true"', '"01"']),
+        ("true", ["true"], ["1"]),
+        ("null", ["null"], ["0", '""']),
+        ("12345678901234567890", ["12345678901234567890"], ["12345678901234567891"]),
+        ('"1.10"', ['"1.10"'], ['"1.1"', "1.10"]),
+        ("ИВАН", ['"Иван"', r'"\u0438\u0432\u0430\u043d"'], ['"Иванов"']),
+        ("[1, 2.0]", ["[1,2]"], ["[2,1]"]),
+    ],
+)
+def test_a_condition_compares_values_and_not_their_spelling(value, matching, others):
+    def bodies(values):
+        plain = [f'{{"v":{each},"mean":NaN}}' for each in values]
+        return plain + [json.dumps({"event": "paid", "data": each}) for each in plain]
+
+    node = console_node(1)
+    node.connect().do(publish(b"c", *map(str.encode, bodies(matching) + bodies(others))))
+    assert texts(told(node, "history", channel="c", text=f"$.v = {value}"))[::-1] == bodies(matching)
+
+
+@pytest.mark.parametrize("text", ["$.price = 10.5", "Price 10.50"])
+def test_fields_are_searched_as_they_are_shown(node, text):
+    node.connect().do(xadd(b"s", b"price", b"10.50"), xadd(b"s", b"price", b"10"))
+    assert [each["fields"] for each in told(node, "history", channel="s", text=text)["messages"]] == [
+        [["price", "10.50"]]
+    ]
+
+
+def test_following_a_search_examines_only_new_messages(node):
+    client = node.connect()
+    client.do(publish(b"c", *[b"hay"] * 500))
+    first = told(node, "history", channel="c", text="needle")
+    client.do(publish(b"c", b"needle", b"hay"))
+    found = told(node, "history", channel="c", text="needle", after=first["newest"])
+    assert (texts(found), found["looked_at"]) == (["needle"], 2)
+
+
 def test_a_text_is_found_however_far_back(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     node.connect().do(publish(b"c", b"A Needle", *[b"hay"] * 2500, b"another needle"))
     assert texts(told(node, "history", channel="c", text="needle")) == ["another needle", "A Needle"]
-    assert texts(told(node, "history", channel="c", text="Needle")) == ["A Needle"]
+    assert texts(told(node, "history", channel="c", text="Needle")) == ["another needle", "A Needle"]
     monkeypatch.setattr("riverbus.console.history.HISTORY_EXAMINED_MAX", 1000)
     found = told(node, "history", channel="c", text="needle")
     assert (texts(found), found["looked_at"]) == (["another needle"], 1000)

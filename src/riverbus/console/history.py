@@ -5,18 +5,13 @@ The node that is asked answers from its own replica, which may be some milliseco
 
 from __future__ import annotations
 
-import codecs
-import re
-from collections.abc import Callable
 from functools import partial
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any
-from unicodedata import normalize
-
-import msgspec
+from typing import TYPE_CHECKING
 
 from riverbus.commands.fields import decode_fields
 from riverbus.console.channels import number_of
+from riverbus.console.history_search import matcher
 from riverbus.core.delivery.reports import Given, name_of_text, text_of
 from riverbus.core.local.state import machine_of
 from riverbus.core.loop.cold_reads import fetching
@@ -37,35 +32,33 @@ if TYPE_CHECKING:
 
 _SLOTS_MAX = 200
 _COUNTED_BYTES_PER_US = 100_000  # counting reads only the summaries of chunks
-_PATH = re.compile(r"\$((?:\.[^.\[\]=\s]+|\[\d{1,9}\])+)\s*(?:==?\s*(.*))?", re.DOTALL)
-_ESCAPES = codecs.lookup("raw_unicode_escape")  # looked up now, because that imports a module
-_PLAIN_BACKSLASH = re.compile(r"\\(?!u[0-9a-fA-F]{4})")
 _KINDS = {int(kind): kind.name.lower() for kind in Kind}
 
 
 def read(registry: Registry, given: Given) -> Task[object]:
     """Returns a page of a channel's messages, the newest first.
 
-    It takes `channel`; `before` and `after`: ids, neither of them included; `text`: only messages that have it;
-    `limit`.
+    It takes `channel`; `before` and `after`: ids, neither of them included; `text`: only messages that match
+    it (history_search.py); `limit`.
 
     `next`: there may be more `before` this id. `slots`: also how many messages came when, in so many equal times.
-    A text without capitals finds capitals, too. A text such as `$.order.id = 7` names a path in JSON, or a field of
-    XADD, and the value that it must have. Without `=` any value will do.
+    `newest`: the newest id that was examined, so that a caller can follow a search without repeating it.
     """
     name, text = name_of_text(given.get("channel", "")), given.get("text", "").strip()
     volume = registry.reads.volume
-    is_wanted = _matcher(text)
+    is_wanted = matcher(text)
     limit = number_of(given, "limit", 50, HISTORY_SHOWN_MAX)
     last = id_of(given["before"]).previous() if "before" in given else ID_MAX
     first = id_of(given["after"]).next() if "after" in given else ID_MIN
     found: list[Message] = []
+    newest: str | None = None
     slots, most = number_of(given, "slots", 0, _SLOTS_MAX), HISTORY_EXAMINED_MAX if text else limit + 1
     view, examined = (yield from fetching(volume, partial(_frozen_view, registry, name))), 0
     for page in () if view is None else view.pages(volume, first, last, most, reverse=True):
         if isinstance(page, int):
             yield page
         elif page:
+            newest = newest or str(page[0].id)
             examined, last = examined + len(page), page[-1].id
             found += filter(is_wanted, page)
             if len(found) > limit:  # one too many: so there are more
@@ -79,6 +72,7 @@ def read(registry: Registry, given: Given) -> Task[object]:
         "channel": text_of(name),
         "messages": [_shown(each, TEXT_WHOLE_BYTES if limit == 1 else TEXT_SHOWN_BYTES) for each in found[:limit]],
         "next": None if following is None else str(following),
+        "newest": newest,
         "looked_at": examined,
         "added": 0 if view is None else view.channel.added,
         "times": (yield from _times(registry, view, slots)) if slots and view is not None else None,
@@ -97,47 +91,6 @@ def id_of(text: str) -> MessageId:
     if not ms.isdecimal() or not (seq or "0").isdecimal() or max(int(ms), int(seq or "0")) > SEQ_MAX:
         raise ValueError(f"an id must be like 1700000000000-0, got {echoed(text)}")
     return MessageId(int(ms), int(seq or "0"))
-
-
-def _matcher(text: str) -> Callable[[Message], bool]:
-    if (path := _PATH.fullmatch(text)) is not None:
-        steps, value = re.findall(r"[^.\[\]]+", path[1]), path[2]
-        return lambda message: _has_at(message, steps, value)
-    fold = str.casefold if text == text.lower() else str
-    wanted = fold(_as_read(text.encode()))
-    return lambda message: wanted in fold(_as_read(message.body))
-
-
-def _as_read(body: bytes) -> str:
-    r"""Returns a text as a person reads it, for example `García` for `Garc\u00eda`, also in JSON inside a JSON string.
-
-    It works on any bytes, because a searched text is usually only a part of a JSON document.
-    """
-    text = body.decode(errors="backslashreplace")
-    if "\\" in text:
-        text = text.replace("\\\\", "\\").replace("\\\\", "\\").replace("\\/", "/").replace('\\"', '"')
-        escaped, _ = _ESCAPES.encode(_PLAIN_BACKSLASH.sub(r"\\u005c", text))
-        text, _ = _ESCAPES.decode(escaped)
-        text = text.encode("utf-16", errors="surrogatepass").decode("utf-16", errors="replace")  # joins surrogate pairs
-    return normalize("NFC", text).replace('": ', '":')
-
-
-def _has_at(message: Message, steps: list[str], value: str | None) -> bool:
-    """True if a message has the JSON path `steps`, with `value` there unless that is None.
-
-    JSON in a text is entered, too: events for web clients have their data so, and so do many fields of XADD.
-    """
-    found: Any = message.body
-    if message.kind == Kind.XADD:
-        parts = [part.decode(errors="replace") for part in decode_fields(message.body)]
-        found = dict(zip(parts[::2], parts[1::2], strict=True))
-    try:
-        for step in steps:
-            found = msgspec.json.decode(found) if isinstance(found, bytes | str) else found
-            found = found[int(step)] if isinstance(found, list) else {**found}[step]
-        return value is None or value in (found, msgspec.json.encode(found).decode())
-    except LookupError, TypeError, ValueError, RecursionError, msgspec.MsgspecError:
-        return False
 
 
 def _shown(message: Message, size_max: int) -> dict[str, object]:
