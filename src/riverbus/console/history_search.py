@@ -21,7 +21,7 @@ from riverbus.messages import Kind, Message
 _PATH = re.compile(r"\$((?:\.[^.\[\]=\s]+|\[\d{1,9}\])+)\s*(?:==?\s*(.*))?", re.DOTALL)
 _ESCAPES = codecs.lookup("raw_unicode_escape")  # looked up now, because that imports a module
 _PLAIN_BACKSLASH = re.compile(r"\\(?!u[0-9a-fA-F]{4})")
-_JSON = json.JSONDecoder(parse_float=Decimal, parse_int=Decimal)  # unlike msgspec, it reads the NaN that Python writes
+_JSON = json.JSONDecoder(parse_float=Decimal)  # unlike msgspec, it reads the NaN that Python writes
 _MISSING = object()
 
 
@@ -40,7 +40,7 @@ def _folded(text: str) -> str:
     """Removes differences of case and of Unicode composition. The Turkish dotted and dotless i both count as i."""
     if text.isascii():
         return text.lower()
-    return normalize("NFKC", normalize("NFKD", text).casefold().replace("i\u0307", "i").replace("\u0131", "i"))
+    return normalize("NFKC", normalize("NFKC", text).casefold().replace("i\u0307", "i").replace("\u0131", "i"))
 
 
 def _text_of(message: Message) -> str:
@@ -68,13 +68,13 @@ def _value_matcher(typed: str | None) -> Callable[[object], bool]:
     wanted = _parsed(typed)
     text = _folded(wanted if isinstance(wanted, str) else typed)
 
+    def is_same(found: object) -> bool:
+        return found == wanted and isinstance(found, bool) == isinstance(wanted, bool)  # for Python, True equals 1
+
     def is_wanted(found: object) -> bool:
         if isinstance(found, str):
-            return _folded(found) == text or (isinstance(wanted, Decimal) and is_same(_parsed(found)))
+            return _folded(found) == text or (type(wanted) in (int, Decimal) and is_same(_parsed(found)))
         return found is not _MISSING and is_same(found)
-
-    def is_same(found: object) -> bool:
-        return type(found) is type(wanted) and found == wanted  # for Python, true would equal 1
 
     return is_wanted
 
