@@ -43,7 +43,7 @@ def add_reports(registry: Registry) -> None:
 
 
 def _describe_group(registry: Registry, given: Given) -> Task[object]:
-    """Returns a group's consumers as in XINFO CONSUMERS, and its oldest pending entries.
+    """Returns a group's consumers as in XINFO CONSUMERS, its oldest pending entries, and `pending_count`.
 
     It takes `stream`, `database` and `group`.
     """
@@ -56,7 +56,9 @@ def _describe_group(registry: Registry, given: Given) -> Task[object]:
         raise ValueError(consumers.text.partition(" ")[2])
     command = XPending(name, group, ID_MIN, ID_MAX, PENDING_SHOWN_MAX)
     pending: Any = yield from machine_of(registry, name).query_in_steps(command, backend.time_ms(shard))
+    summary: Any = yield from machine_of(registry, name).query_in_steps(XPending(name, group), backend.time_ms(shard))
     return {
+        "pending_count": summary[0],
         "consumers": [worded(consumer) for consumer in consumers],
         "pending": [
             worded({b"id": id_, b"consumer": consumer, b"idle": idle_ms, b"deliveries": deliveries})

@@ -19,6 +19,7 @@ from riverbus.core.pusher.signatures import sign
 from riverbus.core.pusher.withdrawals import withdraw
 from riverbus.messages.pusher import ClientEvent, Join, Malformed, Quit, Renew, SignIn, Webhook
 from riverbus.messages.tokens import Rights, issue
+from riverbus.runtime.admin.answers import LogAnswer
 from riverbus.runtime.admin.debug import answer_of, question_of
 from tests.core.gateway.one_server import Server, named
 from tests.core.pusher import browser
@@ -45,7 +46,7 @@ class Watcher:
             while True:
                 next(steps)
         except StopIteration as end:
-            self.answer = end.value
+            self.answer = msgspec.json.decode(msgspec.json.encode(end.value), type=LogAnswer)
         self.after = self.answer.next
         return self.answer.records
 

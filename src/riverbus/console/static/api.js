@@ -2,6 +2,8 @@
 //
 // The token stays in this tab. It is sent as a header and never as a cookie, so no other site can use it.
 
+import { TOKENS } from './text.js'
+
 let token = sessionStorage.getItem('riverbus-token')
 
 export const hasToken = () => token !== null
@@ -65,10 +67,21 @@ export async function post(path, given) {
   }
 }
 
-/** In users' data, an integer that JavaScript would round keeps its digits for `JSON.stringify`. */
-const exactly = (_, value, { source = '' } = {}) =>
-  (Number.isInteger(value) && !Number.isSafeInteger(value) && source ? JSON.rawJSON(source) : value)
-const USERS_DATA = /\/(log|members)\?/
+const HAS_USERS_DATA = /\/(log|members)\?/
+const USERS_FIELDS = new Set(['"data"', '"user_info"', '"events"'])
+
+/** Turns the users' objects and arrays in an answer into strings, because parsing would round numbers and reorder keys. */
+function withDataAsText(json) {
+  const tokens = json.match(TOKENS) ?? []
+  const parts = []
+  for (let at = 0; at < tokens.length; at++) {
+    const start = at
+    const isData = '{['.includes(tokens[at]) && tokens[at - 1] === ':' && USERS_FIELDS.has(tokens[at - 2])
+    for (let depth = Number(isData); depth > 0 && ++at < tokens.length;) depth += Number('{['.includes(tokens[at])) - Number('}]'.includes(tokens[at]))
+    parts.push(isData ? JSON.stringify(tokens.slice(start, at + 1).join('')) : tokens[at])
+  }
+  return parts.join('')
+}
 
 async function send(method, path, body, signal) {
   const isChange = method !== 'GET'
@@ -90,7 +103,7 @@ async function send(method, path, body, signal) {
   }
   let said
   try {
-    said = JSON.parse(text, USERS_DATA.test(path) ? exactly : undefined)
+    said = JSON.parse(HAS_USERS_DATA.test(path) ? withDataAsText(text) : text)
   } catch { // refusals of tokens are plain text, and so are a proxy's pages
     if (answer.ok) throw new Refused(answer.status, ['the response is not JSON: check the proxy in front of the node'], isChange)
   }

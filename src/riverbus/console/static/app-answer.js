@@ -34,7 +34,8 @@ function withWrite(before, record) {
     answer.process = record.process
     answer.way = { http: 'last append over HTTP', xadd: 'last append by XADD' }[record.what]
   } else {
-    answer.steps = [...answer.steps, record.text.replace(`stream ${record.stream}`, 'It')].slice(-STEPS_KEPT)
+    const steps = [...answer.steps, record.text.replace(`stream ${record.stream}`, 'It')]
+    answer.steps = steps.length > STEPS_KEPT ? ['Earlier steps are not shown', ...steps.slice(1 - STEPS_KEPT)] : steps
     answer.advice = record.advice
     answer.end = end
   }

@@ -5,25 +5,28 @@ import { asText } from './app-record.js'
 import { h } from './dom.js'
 import { count, duration, many, processName } from './figures.js'
 import { absent } from './freshness.js'
+import { name } from './names.js'
 import { link } from './page.js'
+import { readable } from './text.js'
 
 const TYPING_MS = 250
 const CHANNELS_SHOWN = 8 // of one connection
+const IDS_SHOWN = 4
 
-/** Polls a route. `state.found` is its last answer, and `state.search` draws a field for the parameter `name`. */
-export function polled(page, { id, draw }, route, fixed, name = '') {
-  const state = { found: null, text: page.given[name] ?? '', asked: '' }
+/** Polls a route. `state.found` is its last answer, and `state.search` draws a field for the `parameter`. */
+export function polled(page, { id, draw }, route, fixed, parameter = '') {
+  const state = { found: null, text: page.given[parameter] ?? '', asked: '' }
   let typing
 
   async function poll() {
     const asked = state.text.trim()
-    const found = await page.attempt(() => page.ask(appPath(id, route), withValues({ ...fixed, [name]: asked })))
+    const found = await page.attempt(() => page.ask(appPath(id, route), withValues({ ...fixed, [parameter]: asked })))
     if (asked === state.text.trim()) Object.assign(state, { found, asked })
     draw()
   }
   function type(event) {
     state.text = event.target.value
-    page.remember(withValues({ ...page.given, [name]: state.text }))
+    page.remember(withValues({ ...page.given, [parameter]: state.text }))
     clearTimeout(typing)
     typing = setTimeout(poll, TYPING_MS)
   }
@@ -40,8 +43,8 @@ const counted = (all, shown, what, first = 'first') => all > 0
 export function channelsPart(page, shown) {
   if (page.given.channel) return oneChannel(page, shown, page.given.channel)
   const state = polled(page, shown, '/channels', {}, 'prefix')
-  const row = ({ name, subscribers, members }) => h('a', { class: 'row', key: name, href: appLink(shown.id, { part: 'channels', channel: name }) },
-    h('span', { class: 'name' }, name), h('span', {}, members !== null && many(members, 'member')), h('span', { class: 'when' }, many(subscribers, 'subscriber')))
+  const row = ({ name: channel, subscribers, members }) => h('a', { class: 'row', key: channel, href: appLink(shown.id, { part: 'channels', channel }) },
+    h('span', { class: 'name' }, name(channel)), h('span', {}, members !== null && many(members, 'member')), h('span', { class: 'when' }, many(subscribers, 'subscriber')))
   return () => [
     state.search('Channel name prefix'),
     state.found && [
@@ -59,9 +62,9 @@ function oneChannel(page, shown, channel) {
   const members = channel.startsWith('presence-') && polled(page, shown, '/members', { channel })
   const connections = polled(page, shown, '/connections', { channel })
   const row = (member) => h('a', { class: 'row', key: member.id, href: appLink(id, { part: 'connections', match: member.id }) },
-    h('span', { class: 'name' }, member.id), h('code', { class: 'soft' }, member.user_info !== null && asText(member.user_info)))
+    h('span', { class: 'name' }, name(member.id)), h('code', { class: 'soft' }, member.user_info !== null && readable(asText(member.user_info))))
   return () => [
-    h('div', { class: 'title' }, h('h2', { class: 'name' }, channel),
+    h('div', { class: 'title' }, h('h2', { class: 'name' }, name(channel)),
       h('p', { class: 'links' }, h('a', { href: appLink(id, { channel }) }, 'View log'),
         shown.app && h('a', { href: link('channel', { channel: shown.app.settings.prefix + channel }) }, 'View history'))),
     members && members.found && [
@@ -91,9 +94,10 @@ const connectionList = (id, { found }, nobody) => found && [
 function connection(id, { socket_id: socket, process, address, transport, age_s: age, user, channels, members, stream }) {
   const who = [user && `user ${user}`, ...new Set(Object.values(members).map((member) => `member ${member}`))].filter(Boolean)
   return h('div', { class: 'row', key: `${process} ${socket}` },
-    h('span', { class: 'name' }, socket, h('small', {}, who.slice(0, 4).join(', ') || 'anonymous')),
-    h('span', { class: 'links' }, channels.slice(0, CHANNELS_SHOWN).map((channel) => h('a', { href: appLink(id, { part: 'channels', channel }) }, channel)),
-      stream && h('a', { href: appLink(id, { part: 'streams', stream }) }, `reads ${stream}`),
+    h('span', { class: 'name' }, socket, h('small', {}, who.slice(0, IDS_SHOWN).map((each, at) => [at > 0 && ', ', name(each)]),
+      who.length > IDS_SHOWN ? ' and more' : !who.length && 'anonymous')),
+    h('span', { class: 'links' }, channels.slice(0, CHANNELS_SHOWN).map((channel) => h('a', { href: appLink(id, { part: 'channels', channel }) }, name(channel))),
+      stream && h('a', { href: appLink(id, { part: 'streams', stream }) }, 'reads ', name(stream)),
       h('span', { class: 'soft' }, channels.length > CHANNELS_SHOWN ? 'and more' : !channels.length && transport !== 'stream' && 'no channels')),
     h('span', {}, `${transport} for ${duration(Math.max(1, Math.round(age)) * 1000)}`, h('small', {}, `from ${address}`), h('small', {}, `at ${processName(process)}`)),
     h('a', { href: appLink(id, { socket_id: socket }), 'aria-label': `View log: ${socket}` }, 'View log'))

@@ -35,7 +35,7 @@ export function eventForm(page, id, draft, draw) {
       isJson(draft.data || '{}') ? 'JSON, or any text.' : 'This is not JSON, so clients receive it as text.'),
     h('button', { 'aria-disabled': isBusy }, 'Send'),
     problems(reasons),
-    h('datalist', { id: 'channels-seen' }, [...new Set(channels)].filter(Boolean).sort().slice(0, 50).map((value) => h('option', { key: value, value }))))
+    h('datalist', { id: 'channels-seen' }, [...new Set(channels)].filter(Boolean).sort().map((value) => h('option', { key: value, value }))))
 }
 
 function isJson(text) {

@@ -5,8 +5,9 @@ import { appLink, appPath, empty, withValues } from './app-parts.js'
 import { h } from './dom.js'
 import { bytes, count, duration, many, processName } from './figures.js'
 import { absent } from './freshness.js'
+import { name } from './names.js'
 import { link } from './page.js'
-import { SCAN_PAGE, inline, name, scan } from './stored.js'
+import { SCAN_PAGE, fieldName, inline, scan } from './stored.js'
 
 const TYPING_MS = 250
 const MODES = { sse: 'server-sent events', 'long-poll': 'long poll' }
@@ -141,7 +142,7 @@ const missing = (found) => empty('There is no such stream', 'The key ', h('code'
 function facts(found) {
   const all = {
     State: status(found.http?.is_closed, found.writer),
-    ...(found.writer?.attempt > 0 && { Writer: h('code', {}, found.writer.name), Attempt: found.writer.attempt }),
+    ...(found.writer?.attempt > 0 && { Writer: h('code', {}, name(found.writer.name)), Attempt: found.writer.attempt }),
     Length: many(found.length, 'message'),
     Size: bytes(found.bytes),
     Expires: found.ttl_ms === null ? 'never' : `in ${duration(found.ttl_ms)}`,
@@ -152,7 +153,7 @@ function facts(found) {
 }
 
 const reader = (id, { user, mode, address, process, after }) => h('div', { class: 'row' },
-  h('span', { class: 'name' }, user ? h('a', { href: appLink(id, { user }), title: 'View the log of this user' }, `user ${user}`) : 'no user'),
+  h('span', { class: 'name' }, user ? h('a', { href: appLink(id, { user }), title: 'View the log of this user' }, 'user ', name(user)) : 'no user'),
   h('span', {}, `${MODES[mode]} from ${address}, at ${processName(process)}`),
   h('span', { class: 'soft' }, after && ['has read up to ', h('code', {}, after)]))
 
@@ -161,5 +162,5 @@ function message(key, { id, fields }) {
   const isLoneData = fields.length === 1 && fields[0].field.text === 'data'
   return h('a', { class: 'row', key: id, href: link('key', { key, cursor: id, limit: 1 }) },
     h('code', { class: 'soft' }, id),
-    h('span', { class: 'stored' }, fields.map(({ field, value }) => [!isLoneData && h('span', { class: 'soft' }, inline(field), ' '), inline(value), ' '])))
+    h('span', { class: 'stored' }, fields.map(({ field, value }) => [!isLoneData && h('span', { class: 'soft' }, fieldName(field), ' '), inline(value), ' '])))
 }

@@ -5,10 +5,13 @@ import { reveal } from './app-setup.js'
 import { SOURCES, appLink, field, problems, titleOf, uncounted } from './app-parts.js'
 import { h } from './dom.js'
 import { count, many } from './figures.js'
+import { name } from './names.js'
 import { link } from './page.js'
+import { escapeLine } from './text.js'
 
 const SHOWN = 100
 const byName = new Intl.Collator('en', { numeric: true }).compare
+const folded = (text) => escapeLine(text).normalize('NFKC').toUpperCase()
 
 export const apps = (page) => (page.given.add ? add(page) : all(page))
 
@@ -25,8 +28,8 @@ function all(page) {
   }
 
   function draw() {
-    const wanted = match.trim().toLowerCase()
-    const fitting = found?.apps.filter(({ name, id, key }) => `${name}\n${id}\n${key}`.toLowerCase().includes(wanted)) ?? []
+    const wanted = folded(match.trim())
+    const fitting = found?.apps.filter((app) => [app.name, app.id, app.key].some((text) => folded(text).includes(wanted))) ?? []
     page.draw(
       h('div', { class: 'title' }, h('h1', {}, 'Apps'), h('a', { class: 'button', href: link('apps', { add: 1 }) }, 'Add an app')),
       h('div', { class: 'search' },
@@ -54,7 +57,7 @@ function summary(every, fitting, wanted) {
 }
 
 const row = (app) => h('a', { class: 'row', key: app.id, href: appLink(app.id) },
-  h('span', { class: 'called' }, h('b', {}, titleOf(app)), h('small', {}, 'ID ', h('code', {}, app.id))),
+  h('span', { class: 'called' }, h('b', {}, name(titleOf(app))), h('small', {}, 'ID ', h('code', {}, app.id))),
   h('code', { class: 'minor' }, app.key),
   h('span', { class: 'soft' }, SOURCES[app.source] ?? app.source),
   h('span', { class: 'when' }, app.enabled ? many(app.connections, 'connection') : h('b', { class: 'bad' }, 'disabled')))

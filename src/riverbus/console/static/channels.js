@@ -4,6 +4,7 @@ import { namePattern } from './api.js'
 import { h } from './dom.js'
 import { ago, bytes, count, isTime, many, rate } from './figures.js'
 import { absent } from './freshness.js'
+import { name } from './names.js'
 import { link } from './page.js'
 
 const ORDERS = { latest: 'newest message first', messages: 'most messages first', bytes: 'largest first', name: 'by name' }
@@ -33,11 +34,11 @@ export function channels(page) {
         h('input', { id: 'search', type: 'search', value: match, placeholder: 'Part of a name, or orders.*', 'aria-label': 'Search channels',
           autocomplete: 'off', spellcheck: false, oninput: (event) => { match = event.target.value; change(TYPING_MS) } }),
         h('select', { 'aria-label': 'Order', value: order, onchange: (event) => { order = event.target.value; change(0) } },
-          Object.entries(ORDERS).map(([value, name]) => h('option', { value }, name)))),
+          Object.entries(ORDERS).map(([value, text]) => h('option', { value }, text)))),
       found && h('p', { class: 'soft' }, summary(found, match)),
       found && h('div', { class: 'rows channels' }, found.channels.map((channel) =>
         h('a', { class: 'row', key: channel.name, href: link('channel', { channel: channel.name }) },
-          h('span', { class: 'name' }, channel.name),
+          h('span', { class: 'name' }, name(channel.name)),
           h('span', {}, channel.messages ? `${many(channel.messages, 'message')}` : 'no messages'),
           h('span', { class: 'minor' }, channel.messages ? bytes(channel.bytes) : ''),
           h('span', { class: 'minor' }, channel.messages ? `${rate(channel.rate)}/s` : ''),

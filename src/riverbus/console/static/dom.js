@@ -3,4 +3,12 @@
 //
 // Whatever a client has said reaches the page as text: the console reads no HTML, and its policy forbids it.
 
-export { Fragment, h, render } from './preact.mjs'
+import { h as element } from './preact.mjs'
+import { escapeText } from './text.js'
+
+export { Fragment, render } from './preact.mjs'
+
+const visible = (child) => (typeof child === 'string' ? escapeText(child) : Array.isArray(child) ? child.map(visible) : child)
+
+/** Hidden characters are escaped in all text, because the node's sentences also contain users' names and data. */
+export const h = (type, properties, ...children) => element(type, properties, ...children.map(visible))

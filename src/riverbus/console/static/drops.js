@@ -3,6 +3,7 @@
 import { h } from './dom.js'
 import { count, duration, many } from './figures.js'
 import { isReliable } from './freshness.js'
+import { name } from './names.js'
 import { link } from './page.js'
 
 const REASONS = {
@@ -85,11 +86,13 @@ export function drops(page) {
           h('span', { class: 'minor' }, found[reason].map(([where, number]) => `${where}: ${count(number)}`).join(', ')),
           h('span', { class: 'when' }, more > 0 && h('b', { class: 'bad' }, `${many(more, 'more', 'more')} since you opened this page`)))
       })),
-      gaps.length > 0 && [h('h2', {}, 'Subscribers that missed messages'), h('div', { class: 'rows groups gaps' }, gaps.sort((a, b) => a.ago_s - b.ago_s).slice(0, 50).map(gap))])
+      gaps.length > 0 && [h('h2', {}, 'Subscribers that missed messages'),
+        h('p', { class: 'soft' }, 'Each node lists only its most recent cases.'),
+        h('div', { class: 'rows groups gaps' }, gaps.sort((a, b) => a.ago_s - b.ago_s).map(gap))])
   })
 }
 
 const gap = ({ client, channel, needed_s: needed, ago_s: ago }) => h('a', { class: 'row', href: link('channel', { channel }) },
-  h('span', { class: 'name' }, channel, h('small', {}, client)),
+  h('span', { class: 'name' }, name(channel), h('small', {}, name(client))),
   h('span', {}, `needed a history of ${duration(needed * 1000)}`),
   h('span', { class: 'when' }, `${duration(ago * 1000)} ago`))

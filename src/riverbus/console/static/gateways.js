@@ -2,6 +2,7 @@
 
 import { h } from './dom.js'
 import { bytes, duration, many, rate } from './figures.js'
+import { name as shownName } from './names.js'
 
 const LAG_S = 1 // as for `riverbus_gateways_lagging`
 const ROWS_AT_FIRST = 8
@@ -49,7 +50,7 @@ function linked(gateway, home) {
   const place = gateway.is_worker ? 'on the node’s ports' : address && `from ${address.replace(/:\d+$/, '')}`
   const isOther = release && release !== home.version
   return [
-    h('span', {}, h('b', {}, title(gateway)), h('small', {}, place, place && release && ', ', release && h('span', { class: isOther ? 'warn' : null }, `release ${release}`))),
+    h('span', {}, h('b', {}, shownName(title(gateway))), h('small', {}, place, place && release && ', ', release && h('span', { class: isOther ? 'warn' : null }, `release ${release}`))),
     state(gateway),
     h('span', {}, `${many(clients, 'client')}, ${many(browsers, 'browser')}`),
     h('span', { class: 'soft' }, isSilent ? '–' : `${rate(gateway.published_per_s ?? 0)}/s in, ${rate(gateway.delivered_per_s ?? 0)}/s out`),
@@ -67,7 +68,7 @@ function state({ silent_s: silent, behind_s: behind, backlog_bytes: backlog, up_
   return h('span', {}, behind ? `${duration(behind * 1000)} behind` : 'up to date', h('small', {}, linkedFor))
 }
 
-const gone = (gateway, what, why) => [h('b', {}, title(gateway)), h('b', { class: 'bad' }, what), h('span', { class: 'soft why' }, why)]
+const gone = (gateway, what, why) => [h('b', {}, shownName(title(gateway))), h('b', { class: 'bad' }, what), h('span', { class: 'soft why' }, why)]
 
 const CELLS = {
   lost: (edge) => gone(edge, `lost ${duration(edge.ago_s * 1000)} ago`, `It had ${many(edge.clients, 'client')}, and is not connected to any node.`),

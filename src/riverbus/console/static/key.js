@@ -3,8 +3,9 @@
 import { h } from './dom.js'
 import { bytes, count, duration, isTime, many, time, timeOf } from './figures.js'
 import { absent } from './freshness.js'
+import { name } from './names.js'
 import { link } from './page.js'
-import { TYPES, answerOf, fact, inline, large, length, name, small } from './stored.js'
+import { TYPES, answerOf, fact, fieldName, large, length, small } from './stored.js'
 
 const PAGE = 100
 const exact = (number) => number.toLocaleString('en')
@@ -48,7 +49,7 @@ export function key(page) {
       h('div', { class: 'pager path' },
         h('p', {}, h('a', { href: link('keys', { database }) }, 'Keys'), ` / database ${database}`),
         h('button', { type: 'button', class: 'plain', onclick: read }, 'Refresh')),
-      h('h1', { class: 'name of-key' }, name(wanted)),
+      h('h1', { class: 'name' }, name(wanted)),
       found?.hasFailed && cursor && h('p', {}, h('a', { href: to() }, 'First page')),
       found?.type === 'none' && h('p', {}, absent(found, 'There is no such key. It may have expired, or been deleted or evicted.')),
       found?.type in TYPES && [facts(found, database), contents()])
@@ -84,7 +85,7 @@ function extent(found) {
   return size ? `${kind}${value ? 'Bytes' : 'Showing'} ${exact(start + 1)} to ${exact(start + size)} of ${exact(all)}.` : 'This page is past the end of the value.'
 }
 
-const label = (value) => [inline(value), value.shown < value.bytes && h('small', {}, `Truncated to ${bytes(value.shown)} of ${bytes(value.bytes)}.`)]
+const label = (value) => [fieldName(value), value.shown < value.bytes && h('small', {}, `Truncated to ${bytes(value.shown)} of ${bytes(value.bytes)}.`)]
 
 const element = ({ field, score, value }, type, rank, shown) => h('div', { class: 'row' },
   type !== 'set' && h('div', { class: 'label' }, field ? label(field) : score ?? rank),

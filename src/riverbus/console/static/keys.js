@@ -5,8 +5,9 @@ import { cache } from './cache.js'
 import { h } from './dom.js'
 import { bytes, count, duration, many } from './figures.js'
 import { absent } from './freshness.js'
+import { name } from './names.js'
 import { link } from './page.js'
-import { SCAN_PAGE, TYPES, length, name, scan } from './stored.js'
+import { SCAN_PAGE, TYPES, length, scan } from './stored.js'
 
 const TYPING_MS = 250
 

@@ -5,7 +5,9 @@ import { h } from './dom.js'
 import { after, bytes, timeOrId } from './figures.js'
 import { absent, isReliable } from './freshness.js'
 import { timeline } from './timeline.js'
+import { name } from './names.js'
 import { link } from './page.js'
+import { TOKENS, readable } from './text.js'
 
 export function message(page) {
   const { channel, id } = page.given
@@ -15,14 +17,14 @@ export function message(page) {
   function draw() {
     const { message: found } = view
     page.draw(
-      h('p', { class: 'path' }, h('a', { href: link('channels') }, 'Channels'), ' / ', h('a', { href: link('channel', { channel, before: after(id) }) }, channel)),
+      h('p', { class: 'path' }, h('a', { href: link('channels') }, 'Channels'), ' / ', h('a', { href: link('channel', { channel, before: after(id) }) }, name(channel))),
       h('h1', {}, timeOrId(id)),
       h('p', { class: 'soft' }, h('code', {}, id), found && `, ${bytes(found.bytes)}, by ${{ publish: 'PUBLISH', spublish: 'SPUBLISH', xadd: 'XADD' }[found.kind]}`),
       found === null && h('p', {}, absent(view.history, 'This message is no longer retained, or never existed in this channel.')),
       found && h('section', {},
         h('div', { class: 'head' }, h('h2', {}, 'Content'), found.fields ? null : copyButton(found.text, 'the message')),
         found.fields
-          ? h('dl', { class: 'fields' }, found.fields.map(([name, value]) => [h('dt', {}, name), h('dd', {}, payload(value))]))
+          ? h('dl', { class: 'fields' }, found.fields.map(([field, value]) => [h('dt', {}, name(field)), h('dd', {}, payload(value))]))
           : payload(found.text),
         !found.fields && eventData(found.text),
         found.is_cut && h('p', { class: 'soft' }, 'Only the beginning of the message is shown.')),
@@ -54,10 +56,9 @@ function eventData(text) {
   }
 }
 
-const TOKENS = /"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g
 const DEPTH_SHOWN = 40
 
-/** JSON is shown in lines, with colours; all else as it is. */
+/** JSON is shown in lines, with colours; all else as it is. If escapes were decoded, the original can be unfolded. */
 export function payload(text) {
   let isJson = /^\s*[{[]/.test(text)
   try {
@@ -65,7 +66,11 @@ export function payload(text) {
   } catch {
     isJson = false
   }
-  return h('pre', { class: 'payload', tabindex: 0 }, isJson ? inLines(text.match(TOKENS)) : text)
+  const decoded = readable(text)
+  return [
+    h('pre', { class: 'payload', tabindex: 0 }, isJson ? inLines(decoded.match(TOKENS)) : decoded),
+    decoded !== text && h('details', { class: 'original' }, h('summary', {}, 'Original text'), h('pre', { class: 'payload', tabindex: 0 }, text)),
+  ]
 }
 
 /** Made of the text itself: a number that JavaScript would round stays as it is. */

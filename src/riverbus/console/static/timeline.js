@@ -3,6 +3,7 @@
 import { tone } from './charts.js'
 import { h } from './dom.js'
 import { duration, many, sentence } from './figures.js'
+import { name } from './names.js'
 
 const ORDER = ['received', 'waited', 'sent', 'proposed', 'on_disk', 'applied']
 const NAMES = { received: 'published', waited: 'waited', sent: 'sent', proposed: 'proposed', on_disk: 'on disk', applied: 'applied' }
@@ -22,7 +23,7 @@ export function timeline(answer) {
     answer.missed.length > 0 && [
       h('h3', {}, 'Subscribers that did not receive it'),
       h('ul', { class: 'plainly missed' }, answer.missed.map(({ node, who, text, has_elsewhere: isFine }) => h('li', { class: isFine && 'soft' },
-        h('b', {}, who.name || who.address || `client ${who.id}`), ` ${text}`, isFine && ', but received it elsewhere', h('small', {}, `node ${node}`)))),
+        h('b', {}, name(who.name || who.address || `client ${who.id}`)), ` ${text}`, isFine && ', but received it elsewhere', h('small', {}, `node ${node}`)))),
       answer.left_out > 0 && h('p', { class: 'soft' }, `${many(answer.left_out, 'more is', 'more are')} not shown.`),
     ],
     [...answer.remarks, ...silent].map((remark) => h('p', { class: 'soft' }, sentence(remark))),

@@ -245,18 +245,32 @@ _WORDS: dict[str, Callable[[Record, App], Words]] = {
 def user_info_of(info: bytes, app: App) -> object:
     """Returns the `user_info` in a presence member's signed `info`, with the app's secrets redacted."""
     signed = _readable(redacted(info.decode(errors="replace"), app))
-    return signed.get("user_info") if isinstance(signed, dict) else signed
+    if not isinstance(signed, msgspec.Raw):
+        return signed or None
+    fields = msgspec.json.decode(signed, type=dict[str, msgspec.Raw] | list[object])
+    if not isinstance(fields, dict):
+        return signed
+    return _as_written(fields.get("user_info", msgspec.Raw(b"null")))
 
 
 def _readable(text: str) -> object:
-    """The value of a text that is a JSON object or array, or else the text."""
+    """Returns a text that is a JSON object or array as JSON, and any other text as a string."""
     if not text.lstrip().startswith(("{", "[")):
         return text
     try:
-        value = msgspec.json.decode(text)
+        json = _as_written(msgspec.Raw(text.encode()))
     except msgspec.DecodeError, RecursionError:
         return text
-    return text if text.count("[") + text.count("{") > _DEPTH_MAX and _is_deep(text) else value
+    return text if text.count("[") + text.count("{") > _DEPTH_MAX and _is_deep(text) else json
+
+
+def _as_written(json: msgspec.Raw) -> object:
+    """Keeps an object or array as it was written, because decoding would turn 10.50 into 10.5 and drop repeated keys.
+
+    Returns the value of any other JSON. Raises DecodeError.
+    """
+    value = msgspec.json.decode(json)
+    return json if value and isinstance(value, dict | list) else value
 
 
 def _is_deep(json: str) -> bool:
