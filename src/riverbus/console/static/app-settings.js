@@ -2,10 +2,12 @@
 // operators don't undo each other's changes. The node checks all values. A setting that has no row in `GROUPS` is still
 // shown, under its name.
 
-import { post } from './api.js'
+import { Refused, post } from './api.js'
+import { editsOf, listOf, textOf } from './app-edits.js'
 import { appPath, confirmed, field, problems, readOnly, titleOf } from './app-parts.js'
 import { h } from './dom.js'
 import { link } from './page.js'
+import { escapeLine } from './text.js'
 
 const GROUPS = {
   General: {
@@ -57,57 +59,65 @@ function stated(typed, like) {
   if (typeof typed !== 'string') return typed
   const text = typed.trim()
   if (!text) return null
-  if (Array.isArray(like)) return text.split(/[\s,]+/).filter(Boolean)
+  if (Array.isArray(like)) return listOf(text)
   return typeof like === 'number' && /^\d{1,15}$/.test(text) ? Number(text) : text
-}
-
-/** A setting's value as it is typed. */
-function textOf(value) {
-  if (Array.isArray(value)) return value.join(', ')
-  return value && typeof value === 'object' ? JSON.stringify(value) : String(value ?? '')
 }
 
 const statedWebhook = (hook) => Object.fromEntries(Object.entries(hook)
   .map(([name, typed]) => [name, stated(typed, NEW_WEBHOOK[name])]).filter(([, value]) => value !== null))
 
-/** Returns the `settings` that `edits` has too. */
-const only = (edits, settings) => Object.fromEntries(Object.keys(edits).map((name) => [name, settings[name]]))
+const CONFLICT = 'Nothing was saved, because a setting that you edited was changed by someone else. The form shows the saved value beside your edit. Check it, and save again.'
+
+const webhookText = (hook) => Object.keys(WEBHOOK).map((name) => `${name} ${textOf(hook[name])}`).join('; ')
 
 export function settingsPart(page, shown) {
-  let edits = {}
-  let originals = {} // the settings as they were when each was first edited
+  const edits = editsOf(shown.id)
   let reasons = []
   let isBusy = false
   const ending = endingOf(page, shown)
 
-  function edit(changes) {
-    originals = { ...shown.app.settings, ...only(edits, originals) }
-    edits = { ...edits, ...changes }
+  function edit(name, typed) {
+    edits.change(name, typed, shown.app.settings)
     shown.draw()
   }
 
   async function save(event) {
     event.preventDefault()
-    const sent = edits
-    if (isBusy || !Object.keys(sent).length) return
-    const changes = Object.entries(sent).map(([name, typed]) => [name, name === 'webhooks' ? typed.map(statedWebhook) : stated(typed, shown.app.settings[name])])
+    if (isBusy || !edits.names.length) return
     isBusy = true
-    reasons = await page.reasons(async () => {
-      const app = await post(appPath(shown.id), { ...Object.fromEntries(changes), expected: only(sent, originals) })
-      originals = { ...originals, ...only(sent, app.settings) }
-      shown.update(app)
-      edits = Object.fromEntries(Object.entries(edits).filter(([name, typed]) => typed !== sent[name])) // typed meanwhile
-      confirmed('The settings were saved.', app)
-    })
+    reasons = await page.reasons(() => send().catch(rebaseAfter))
     isBusy = false
     shown.draw()
   }
+
+  async function send() {
+    const sent = { ...edits.values }
+    const changes = Object.entries(sent).map(([name, typed]) => [name, name === 'webhooks' ? typed.map(statedWebhook) : stated(typed, shown.app.settings[name])])
+    const app = await post(appPath(shown.id), { ...Object.fromEntries(changes), expected: edits.originals })
+    edits.saved(sent, app.settings)
+    shown.update(app)
+    confirmed('The settings were saved.', app)
+  }
+
+  /** If the edits were based on values that are no longer current, the next attempt is based on the current ones. */
+  async function rebaseAfter(error) {
+    const app = [400, 409].includes(error.status) && await page.attempt(() => page.ask(appPath(shown.id)))
+    if (!app) throw error
+    shown.update(app)
+    const names = edits.rebase(app.settings)
+    if (!names.length) throw error
+    const isConflict = (reason) => error.status === 409 && names.some((name) => reason.startsWith(`${name}:`))
+    throw new Refused(error.status, [CONFLICT, ...error.reasons.filter((reason) => !isConflict(reason))], true)
+  }
+
+  const conflict = (name, describe = (value) => h('code', {}, textOf(value) || 'empty')) => edits.hasConflict(name, shown.app.settings)
+    && h('span', { class: 'notice conflict' }, 'Someone else has saved: ', describe(shown.app.settings[name]))
 
   /** `name` is the setting's path, as the node's reasons begin with it. */
   function control(name, words, value, change) {
     const [label, hint] = words
     const isWrong = reasons.some((reason) => reason.startsWith(`${name}:`) || reason.startsWith(`${name}.`))
-    const help = [h('code', {}, name.split('.').at(-1)), hint && `: ${hint}`]
+    const help = [h('code', {}, name.split('.').at(-1)), hint && `: ${hint}`, conflict(name)]
     if (typeof value === 'boolean') {
       return h('label', { class: 'switch' }, h('input', { type: 'checkbox', name, checked: value, onchange: (event) => change(event.target.checked) }),
         h('span', {}, label, h('small', {}, help)))
@@ -118,30 +128,31 @@ export function settingsPart(page, shown) {
 
   const webhooks = (hooks, canChange) => h('fieldset', { disabled: !canChange }, h('legend', {}, 'Webhooks'),
     h('div', { class: 'stack' },
+      conflict('webhooks', (saved) => (saved.length ? saved.map((hook) => h('code', {}, webhookText(hook))) : 'no webhooks')),
       !hooks.length && h('p', { class: 'soft' }, 'This app has no webhooks. A webhook notifies your backend about occupied channels, members, client events, and stopped or abandoned answers.'),
       hooks.map((hook, at) => h('div', { class: 'panel controls hook' },
         Object.entries(WEBHOOK).map(([name, words]) =>
-          control(`webhooks.${at}.${name}`, words, hook[name], (typed) => edit({ webhooks: hooks.with(at, { ...hook, [name]: typed }) }))),
-        canChange && h('button', { type: 'button', class: 'danger', 'aria-label': `Delete webhook ${at + 1}`, onclick: () => edit({ webhooks: hooks.toSpliced(at, 1) }) }, 'Delete'))),
+          control(`webhooks.${at}.${name}`, words, hook[name], (typed) => edit('webhooks', hooks.with(at, { ...hook, [name]: typed })))),
+        canChange && h('button', { type: 'button', class: 'danger', 'aria-label': `Delete webhook ${at + 1}`, onclick: () => edit('webhooks', hooks.toSpliced(at, 1)) }, 'Delete'))),
       canChange && h('p', {}, h('button', { type: 'button', class: 'plain', onclick: ({ target: { form } }) => {
-        edit({ webhooks: [...hooks, NEW_WEBHOOK] })
+        edit('webhooks', [...hooks, { ...NEW_WEBHOOK }])
         form.elements[`webhooks.${hooks.length}.url`].focus()
       } }, 'Add a webhook'))))
 
   return () => {
     const { app } = shown
     if (!app) return null
-    const values = { ...app.settings, ...edits }
+    const values = { ...app.settings, ...edits.values }
     const canChange = app.source === 'command'
     const others = Object.fromEntries(Object.keys(values).filter((name) => !PLACED.has(name)).map((name) => [name, [name]]))
     const [general, ...rest] = Object.entries({ ...GROUPS, Other: others }).map(([title, rows]) => Object.keys(rows).length > 0
       && h('fieldset', { disabled: !canChange }, h('legend', {}, title), h('div', { class: `controls ${title.toLowerCase()}` },
-        Object.entries(rows).map(([name, words]) => control(name, words, values[name], (typed) => edit({ [name]: typed }))))))
+        Object.entries(rows).map(([name, words]) => control(name, words, values[name], (typed) => edit(name, typed))))))
     return [
       readOnly(app),
       h('form', { class: 'settings', onsubmit: save }, general, webhooks(values.webhooks, canChange), rest,
-        Object.keys(edits).length > 0 && h('div', { class: 'unsaved' }, problems(reasons),
-          h('button', {}, 'Save'), h('button', { type: 'button', class: 'plain', onclick: () => { edits = {}; reasons = []; shown.draw() } }, 'Discard'),
+        edits.names.length > 0 && h('div', { class: 'unsaved' }, problems(reasons),
+          h('button', {}, 'Save'), h('button', { type: 'button', class: 'plain', onclick: () => { edits.discard(); reasons = []; shown.draw() } }, 'Discard'),
           h('span', { class: 'soft' }, 'Empty fields are reset to their defaults.'))),
       canChange && ending(app),
     ]
@@ -157,7 +168,7 @@ function endingOf(page, shown) {
     reasons = await page.reasons(act)
     shown.draw()
   }
-  const toggle = (app) => (!app.enabled || confirm(`Disable ${titleOf(app)}? Its clients will be disconnected.`)) && attempt(async () => {
+  const toggle = (app) => (!app.enabled || confirm(`Disable ${escapeLine(titleOf(app))}? Its clients will be disconnected.`)) && attempt(async () => {
     const changed = await post(appPath(app.id), { enabled: !app.enabled })
     shown.update(changed)
     confirmed(`The app is ${changed.enabled ? 'enabled' : 'disabled'}.`, changed)
@@ -166,6 +177,7 @@ function endingOf(page, shown) {
     event.preventDefault()
     attempt(async () => {
       confirmed('The app was removed.', await post(appPath(shown.id, '/remove'), {}))
+      editsOf(shown.id).discard()
       location.hash = link('apps')
     })
   }

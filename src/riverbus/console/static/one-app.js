@@ -5,6 +5,7 @@
 
 import { Refused } from './api.js'
 import { channelsPart, connectionsPart } from './app-clients.js'
+import { editsOf } from './app-edits.js'
 import { Log, logPart } from './app-log.js'
 import { SOURCES, appLink, appPath, empty, titleOf } from './app-parts.js'
 import { settingsPart } from './app-settings.js'
@@ -12,6 +13,7 @@ import { setupPart } from './app-setup.js'
 import { streamsPart } from './app-streams.js'
 import { h } from './dom.js'
 import { many } from './figures.js'
+import { name } from './names.js'
 import { link } from './page.js'
 
 /** @type {Map<string, [title: string, start: Function]>} */
@@ -59,11 +61,12 @@ export function oneApp(page) {
   function draw() {
     const { app } = shown
     page.draw(
-      h('div', { class: 'title' }, h('div', { class: 'crumbs' }, h('a', { href: link('apps') }, 'Apps'), h('h1', {}, app ? titleOf(app) : `App ${id}`)),
+      h('div', { class: 'title' }, h('div', { class: 'crumbs' }, h('a', { href: link('apps') }, 'Apps'), h('h1', {}, app ? name(titleOf(app)) : `App ${id}`)),
         app && h('p', { class: 'soft' }, 'ID ', h('code', {}, id), h('span', { class: 'source' }, ` · ${SOURCES[app.source] ?? app.source}`), ' · ',
           app.enabled ? `${app.uncounted?.length ? 'at least ' : ''}${many(app.connections ?? 0, 'connection')}` : h('b', { class: 'bad' }, 'disabled'))),
-      h('nav', { class: 'parts', 'aria-label': 'App sections' }, [...PARTS].map(([name, [title]]) =>
-        h('a', { href: appLink(id, { part: name }), 'aria-current': name === here ? 'page' : null }, title))),
+      h('nav', { class: 'parts', 'aria-label': 'App sections' }, [...PARTS].map(([each, [title]]) =>
+        h('a', { href: appLink(id, { part: each }), 'aria-current': each === here ? 'page' : null }, title,
+          each === 'settings' && editsOf(id).names.length > 0 && ' (unsaved)'))),
       part())
   }
 
@@ -75,6 +78,7 @@ export function oneApp(page) {
       draw()
     } catch (error) {
       if (!(error instanceof Refused) || error.status !== 404) throw error
+      editsOf(id).discard()
       missing()
       page.end()
     }
