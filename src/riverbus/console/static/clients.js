@@ -5,7 +5,9 @@ import { tone } from './charts.js'
 import { h } from './dom.js'
 import { bytes, count, duration, many, rate } from './figures.js'
 import { absent } from './freshness.js'
+import { name } from './names.js'
 import { link, say } from './page.js'
+import { escapeLine } from './text.js'
 
 const SORTS = { delivered_bytes: 'most received', published_bytes: 'most published', unread_bytes: 'most unread', late: 'lagging' }
 
@@ -31,7 +33,7 @@ export function clients(page) {
   }
 
   async function disconnect(client) {
-    const who = client.name || client.address
+    const who = escapeLine(client.name || client.address)
     if (!confirm(`Disconnect ${who}? Most clients reconnect immediately.`)) return
     const done = await page.attempt(() => post('api/disconnect', { node: client.node, id: client.id }))
     if (done?.silent[client.node]) say(`Node ${client.node} did not respond, so ${who} may still be connected.`)
@@ -47,7 +49,7 @@ export function clients(page) {
         h('input', { id: 'search', type: 'search', value: match, placeholder: 'Name, address, user or channel', 'aria-label': 'Search clients', autocomplete: 'off', spellcheck: false,
           oninput: (event) => { match = event.target.value; change(250) } }),
         h('select', { 'aria-label': 'Sort order', value: sort, onchange: (event) => { sort = event.target.value; change(0) } },
-          Object.entries(SORTS).map(([value, name]) => h('option', { value }, name)))),
+          Object.entries(SORTS).map(([value, text]) => h('option', { value }, text)))),
       found && h('p', { class: 'soft' }, summary(found, match, sort)),
       found && h('div', { class: 'rows clients' }, found.clients.map((client) => row(client, disconnect))))
   }
@@ -62,13 +64,13 @@ function summary({ clients: shown, count: all, silent }, match, sort) {
 }
 
 const row = (client, disconnect) => h('div', { class: 'row', key: `${client.node} ${client.id}` },
-  h('span', { class: `name ${tone(client.node)}` }, h('i', { class: 'swatch', title: `node ${client.node}` }), client.name || client.address,
+  h('span', { class: `name ${tone(client.node)}` }, h('i', { class: 'swatch', title: `node ${client.node}` }), name(client.name || client.address),
     h('small', {}, [client.kind === 'page' ? `browser of app ${client.user}` : client.user !== 'default' && client.user, client.name && client.address, client.library, `node ${client.node}`, client.gateway].filter(Boolean).join(', '))),
   h('span', {}, client.subscriptions ? [`${many(client.subscriptions, 'subscription')}`, h('small', {}, client.channels.map((channel) =>
-    h('a', { key: channel, href: link('channel', { channel }) }, channel)))] : ''),
+    h('a', { key: channel, href: link('channel', { channel }) }, name(channel))), client.channels.length < client.subscriptions && ' and more')] : ''),
   h('span', {}, `receives ${bytes(client.delivered_bytes)}/s`, h('small', {}, client.published ? `publishes ${rate(client.published)} messages/s` : '')),
   h('span', { class: 'when' }, client.late && lateness(client.late, client.unread_bytes)),
   h('button', { type: 'button', class: 'plain', 'aria-label': `Disconnect ${client.name || client.address}`, onclick: () => disconnect(client) }, 'Disconnect'))
 
 const lateness = ({ channel, late_s: late, left_s: left }, unread) => h('span', { class: 'bad' }, `${duration(late * 1000)} behind`,
-  h('small', {}, `${bytes(unread)} unread`, channel && `, with more in the history of ${channel}`, left !== null && (left ? `, and may lose messages in ${duration(left * 1000)} unless it catches up` : ', and is losing messages')))
+  h('small', {}, `${bytes(unread)} unread`, channel && [', with more in the history of ', name(channel)], left !== null && (left ? `, and may lose messages in ${duration(left * 1000)} unless it catches up` : ', and is losing messages')))
