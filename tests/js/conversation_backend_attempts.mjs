@@ -287,3 +287,24 @@ describe('the fullest attempt', { concurrency: 16 }, () => {
     assert.equal((await chat.record()).error, 'Overloaded')
   })
 })
+
+describe('the expiry of a restarted answer', { concurrency: true }, () => {
+  const DAY_S = 86400
+  const cases = [
+    ['is 30 days by default', undefined, undefined, 30],
+    ["is the route's if the worker has no ttl", 90 * DAY_S, undefined, 90],
+    ["is the worker's if that has a ttl", 90 * DAY_S, 30 * DAY_S, 30],
+  ]
+  for (const [name, ofRoute, ofWorker, days] of cases) {
+    test(name, async () => {
+      const chat = site({ ttl: ofRoute })
+      const body = await chat.enqueue()
+      const [worker, generate] = [chat.backend({ ttl: ofWorker }), agent(modelOf(HALF, say('done')))]
+      await assert.rejects(worker.answer(body, generate, { onError() {} }))
+      await worker.answer(body, generate, { again: 'restart' })
+      const { headers } = await chat.atBus('HEAD', `answers/${body.turn.id}`)
+      const seconds = headers.get('stream-ttl') ?? (Date.parse(headers.get('stream-expires-at')) - Date.now()) / 1000
+      assert.deepEqual([headers.get('stream-attempt'), Math.round(seconds / DAY_S)], ['2', days])
+    })
+  }
+})

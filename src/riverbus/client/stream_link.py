@@ -26,11 +26,21 @@ class StreamLink:
         self.name = name
         self.key = name_of(name)
         self.ttl = ttl
+        self.is_minimum_ttl = False  # if True, `ttl` never shortens the life of a stream that exists
         self.commander = commander
-        self.expire_command = b"PEXPIRE", self.key, milliseconds(ttl or TTL_S)
+        self._expire = b"PEXPIRE", self.key, milliseconds(ttl or TTL_S)
+
+    @property
+    def first_expiry(self) -> list[tuple[bytes, ...]]:
+        """The commands that set the expiry in a transaction that may create the stream."""
+        return [(*self._expire, b"NX"), (*self._expire, b"GT")] if self.is_minimum_ttl else [self._expire]
 
     async def run(self, retry: Retry, *words: bytes) -> Any:
         return await self.commander().run(encode_command(*words), retry)
+
+    async def renew(self) -> None:
+        """Postpones the expiry, if the stream exists."""
+        await self.run(Retry.ONCE, *self._expire, *([b"GT"] if self.is_minimum_ttl else []))
 
     async def create(self, own: Callable[[], Commander]) -> None:
         """`own` makes a connection that no other call uses."""
@@ -40,9 +50,11 @@ class StreamLink:
         creation = (
             (b"XGROUP", b"CREATE", self.key, _GROUP, b"$", b"MKSTREAM"),
             (b"XGROUP", b"DESTROY", self.key, _GROUP),
-            self.expire_command,
+            *self.first_expiry,
         )
-        if self.ttl is not None:
+        if self.is_minimum_ttl and kind == b"stream":
+            await self.renew()
+        elif self.ttl is not None:
             await self.commander().transact(*creation)
         elif kind == b"none":
             with closing(own()) as commander:

@@ -81,7 +81,7 @@ class StreamTake(NamedTuple):
     must_exist: bool = False
     from_step: _Text = b""  # with "continue": the messages from this step on are replaced
     hooked_ends: tuple[End, ...] = ()  # those of OWN_ENDS that a webhook wants
-    is_default_ttl: bool = False  # the writer has named no TTL, so the one in `terms` applies only to a new stream
+    is_default_ttl: bool = False  # the TTL in `terms` applies only to a new stream
 
     @property
     def is_extended(self) -> bool:

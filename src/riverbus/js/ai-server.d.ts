@@ -17,7 +17,7 @@ export interface ConversationOptions<Message extends UIMessage = UIMessage> exte
   /** The same for browsers, if it differs. */
   publicStreams?: string
   secret: string
-  /** The seconds for which it lasts on the bus after its last use. The default is 30 days. With `save`, it lasts at least 7 days. */
+  /** The seconds for which it lasts on the bus after its last use. With `save`, at least 7 days. Without `ttl`, a new stream lasts 30 days, and an existing stream keeps its expiry. */
   ttl?: number
   /** Returns all stored messages in their order. Give both `load` and `save`, or neither. */
   load?: () => readonly Message[] | PromiseLike<readonly Message[]>

@@ -47,7 +47,7 @@ export class Conversation {
     if (!access.secret) throw new TypeError(`secret must be the app's secret, got ${concealed(access.secret)}`)
     const path = pathOf(name)
     const lifetime = save ? Math.max(ttl, TTL_S_MIN_WITH_SAVE) : ttl
-    const store = new Store(addressOf(streams.replace(/\/?$/, path)), access, lifetime)
+    const store = new Store(addressOf(streams.replace(/\/?$/, path)), access, lifetime, options.ttl === undefined)
     this.#name = name
     this.#publicUrl = (publicStreams ?? streams).replace(/\/?$/, path)
     this.#chat = { store, load, save, generateMessageId, safeToRepeat }

@@ -125,7 +125,7 @@ export class Attempt {
     return this.#sending
   }
 
-  async #askToTake({ again, fromStep, create, leaseMs, retryWithinMs, ttlMs, name }, signal) {
+  async #askToTake({ again, fromStep, create, leaseMs, retryWithinMs, ttlMs, isDefaultTtl, name }, signal) {
     const headers = {
       'Producer-Id': this.id,
       'Writer-Lease-Id': this.#lease.id,
@@ -134,6 +134,7 @@ export class Attempt {
       'Writer-Lease': leaseMs,
       'Writer-Retry': retryWithinMs,
       'Writer-TTL': ttlMs,
+      'Writer-KeepTTL': isDefaultTtl || undefined,
       'Writer-Name': name,
     }
     return this.endpoint.ask(create ? 'take' : 'take-existing', { headers, signal, timeoutMs: this.#lease.timeoutMs })

@@ -15,6 +15,8 @@ export interface CreateOptions {
 }
 
 export interface WriteOptions extends CreateOptions {
+  /** @internal Conversations set this so that `ttl` applies only to a new stream. */
+  isDefaultTtl?: boolean
   /** What to do if an earlier attempt has not finished the answer. By default, that is an error. */
   again?: 'restart' | 'continue'
   /** With `again: 'continue'`: replaces what came from this step on. Readers see that as a restart. */

@@ -40,10 +40,10 @@ export async function stop(url, options = {}) {
 /** @type {typeof import('./writer.js').writeStream} */
 export async function writeStream(url, options, write) {
   checkFunction('the third argument of writeStream', write)
-  const { again, fromStep, create, lease, retryWithin, ttl, name, signal, ...access } = options ?? {}
+  const { again, fromStep, create, lease, retryWithin, ttl, isDefaultTtl, name, signal, ...access } = options ?? {}
   const terms = termsOf({ again, fromStep, create, lease, retryWithin, ttl, name })
   const attempt = new Attempt(new Endpoint(url, access))
-  const count = await attempt.take(terms, signal)
+  const count = await attempt.take({ ...terms, isDefaultTtl }, signal)
   if (!attempt.end) {
     await runToEnd(attempt, signal, async () => {
       const hasEarlier = again === 'continue' && count > 0

@@ -87,6 +87,10 @@ def reply(line: str) -> object:
             commands.BusTake(b"s", b"w", commands.WriterTerms(b"l", 1000, 2, 3, b"n"), "restart"),
         ),
         (
+            "BUS.TAKE s w l TTL 2 KEEPTTL",
+            commands.BusTake(b"s", b"w", commands.WriterTerms(b"l", ttl_ms=2), is_default_ttl=True),
+        ),
+        (
             "BUS.TAKE s w l AGAIN step STEP a NOMKSTREAM",
             commands.BusTake(b"s", b"w", commands.WriterTerms(b"l"), "continue", True, b"a", is_default_ttl=True),
         ),

@@ -110,11 +110,8 @@ class WritingAttempt:
         link = self.link
         tenant = self._tenant = Tenant(self._id, link.key, self.options.lease, probe)
         lease = self._keeper.enter(tenant)
-        options = self.options.words()
-        if link.ttl is not None:
-            options += b"TTL", milliseconds(link.ttl)
         try:
-            reply = await link.run(Retry.ONCE, b"BUS.TAKE", link.key, self._id, lease, *options)
+            reply = await self._ask_to_take(lease)
         except Refused as refusal:
             if refusal.code == "NOPERM":
                 raise Refused(refusal.code, f"{refusal.reason}. {_PERMISSIONS}") from None
@@ -131,6 +128,20 @@ class WritingAttempt:
         self._keeper.assign_shard(tenant, reply[b"shard"])
         if self.options.again == "continue":
             self._earlier_count = reply[b"messages"]
+
+    async def _ask_to_take(self, lease: bytes) -> Any:
+        link = self.link
+        words = b"BUS.TAKE", link.key, self._id, lease, *self.options.words()
+        if link.ttl is not None:
+            words += b"TTL", milliseconds(link.ttl)
+        if link.is_minimum_ttl:
+            await link.renew()
+            try:
+                return await link.run(Retry.ONCE, *words, b"KEEPTTL")
+            except Refused as refusal:
+                if "syntax error" not in refusal.reason:  # the reply of a node of 0.9 to KEEPTTL
+                    raise
+        return await link.run(Retry.ONCE, *words)
 
     async def read_earlier(self) -> list[Any]:
         """Returns the payloads that the attempt continues."""

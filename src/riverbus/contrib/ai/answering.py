@@ -291,9 +291,12 @@ class Answering:
             return None
 
     async def _keep_renewing(self) -> None:
-        """Keeps the log and the journal for an answer that takes longer than the ttl."""
+        """Keeps the streams of an answer that takes longer than the ttl."""
         chat = self._view.streams
+        needed = [chat.journal(self._turn["id"])]
+        if self._stream._link.is_minimum_ttl:  # otherwise the writer renews the answer
+            needed.append(self._stream)
         while True:
             await asyncio.sleep(chat.ttl / _RENEWALS_PER_TTL)
             with suppress(BusError):  # the writer reports an outage
-                await asyncio.gather(self._view.renew(), streams.renew(chat.journal(self._turn["id"])))
+                await asyncio.gather(self._view.renew(), *map(streams.renew, needed))

@@ -28,7 +28,6 @@ from riverbus.contrib.ai.turns import Turn, check_id, check_name, check_posted_t
 from riverbus.contrib.ai.view import ChatOptions, ChatView, Load, LogGone, Save
 from riverbus.contrib.pusher import App, SyncApp
 
-TTL_S = 30 * 86400.0
 QUESTIONS_DEFAULT = 20
 _TTL_S_MIN_WITH_SAVE = 7 * 86400.0  # the bus has the only copy while the database is away
 _FORMAT_VERSION = "2"
@@ -47,7 +46,7 @@ class Conversation:
         app: App | SyncApp,
         name: str,
         *,
-        ttl: float = TTL_S,
+        ttl: float | None = None,
         stream_prefix: str | None = None,
         load: Load | None = None,
         save: Save | None = None,
@@ -57,6 +56,7 @@ class Conversation:
         """Create a handle for the conversation `name`, which is a path such as `chat/42`.
 
         - `ttl` is the lifetime of the conversation's streams in seconds. With `save`, the lifetime is at least 7 days.
+          Without `ttl`, the lifetime is 30 days, but a stream that expires later, or never, keeps its expiry.
         - `stream_prefix` must match the app's `stream_prefix` setting, if you have changed that setting.
         - `load()` returns the list of UIMessages from your database, and `save(messages)` replaces that list. Without
           these functions, the history is stored only in the bus.
@@ -78,7 +78,7 @@ class Conversation:
         self.name = name
         self._app = app
         prefix = app._prefix + PREFIX if stream_prefix is None else stream_prefix
-        lifetime = ttl if save is None else max(ttl, _TTL_S_MIN_WITH_SAVE)
+        lifetime = ttl if save is None or ttl is None else max(ttl, _TTL_S_MIN_WITH_SAVE)
         self._streams = ChatStreams(bus, f"{prefix}{name}/", lifetime)
         self._options = ChatOptions(load, save, generate_message_id, tools)
 

@@ -23,35 +23,39 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 _STREAMS_AT_ONCE = 16
+_TTL_S = 30 * 86400.0
 _DELETIONS_TTL_S_MIN = 30 * 86400.0  # a client that has slept must still learn of a deletion
 _JOURNAL_TTLS = 1.5  # a journal must outlast its answer, or a late job would run the tools again
 
 
 class ChatStreams:
-    def __init__(self, bus: Bus, prefix: str, ttl: float) -> None:
+    def __init__(self, bus: Bus, prefix: str, ttl: float | None) -> None:
+        """Without `ttl`, the default applies, but never shortens the life of a stream that exists."""
         self._bus = bus
         self.prefix = prefix
-        self.ttl = ttl
-        self.turns = self._named("turns")
-        self.deletions = bus.stream("deletions", prefix=prefix, ttl=max(ttl, _DELETIONS_TTL_S_MIN))
+        self.ttl = _TTL_S if ttl is None else ttl
+        self._is_default_ttl = ttl is None
+        self.turns = self._named("turns", self.ttl)
+        self.deletions = self._named("deletions", max(self.ttl, _DELETIONS_TTL_S_MIN))
 
     def answer(self, turn_id: str) -> Stream:
-        return self._named(f"answers/{turn_id}")
+        return self._named(f"answers/{turn_id}", self.ttl)
 
     def message(self, digest: str) -> Stream:
-        return self._named(f"messages/{digest}")
+        return self._named(f"messages/{digest}", self.ttl)
 
     def journal(self, turn_id: str) -> Stream:
-        ttl = min(_JOURNAL_TTLS * self.ttl, STREAM_TTL_S_MAX)
-        return self._bus.stream(f"journals/{turn_id}", prefix=self.prefix, ttl=ttl)
+        return self._named(f"journals/{turn_id}", min(_JOURNAL_TTLS * self.ttl, STREAM_TTL_S_MAX))
 
     async def epoch(self) -> str | None:
         """Returns the id of the last deletion, if there was one."""
         page = await _maybe_page(self.deletions, b"LAST", b"1")
         return payload_of(page[b"entries"][0][1]).get("epoch") if page and page[b"entries"] else None
 
-    def _named(self, name: str) -> Stream:
-        return self._bus.stream(name, prefix=self.prefix, ttl=self.ttl)
+    def _named(self, name: str, ttl: float) -> Stream:
+        stream = self._bus.stream(name, prefix=self.prefix, ttl=ttl)
+        stream._link.is_minimum_ttl = self._is_default_ttl
+        return stream
 
 
 @dataclass(slots=True)
@@ -109,11 +113,14 @@ async def append(stream: Stream, entry: Any, *, key: str | None = None) -> bytes
 async def create_with(stream: Stream, entry: Any) -> None:
     """Appends to a stream that may be absent, and sets its expiry in the same step."""
     link = stream._link
-    await link.commander().transact((b"XADD", link.key, b"*", DATA, json_of(entry)), link.expire_command)
+    if link.is_minimum_ttl and await append(stream, entry) is not None:
+        await link.renew()
+    else:
+        await link.commander().transact((b"XADD", link.key, b"*", DATA, json_of(entry)), *link.first_expiry)
 
 
 async def renew(stream: Stream) -> None:
-    await stream._link.run(Retry.ONCE, *stream._link.expire_command)
+    await stream._link.renew()
 
 
 async def remove(stream: Stream) -> None:

@@ -10,7 +10,7 @@ from riverbus.client import background
 from riverbus.client.writing.attempt import LEASE_S
 from riverbus.client.writing.piping import Model, ModelThread
 from riverbus.contrib.ai.answering import OnEnd, OnError
-from riverbus.contrib.ai.conversation import QUESTIONS_DEFAULT, TTL_S, Conversation
+from riverbus.contrib.ai.conversation import QUESTIONS_DEFAULT, Conversation
 from riverbus.contrib.ai.job import ModelFunction
 from riverbus.contrib.ai.turns import Turn
 from riverbus.contrib.ai.view import Load, Save
@@ -36,7 +36,7 @@ class SyncConversation:
         app: App | SyncApp,
         name: str,
         *,
-        ttl: float = TTL_S,
+        ttl: float | None = None,
         stream_prefix: str | None = None,
         load: Load | None = None,
         save: Save | None = None,

@@ -144,8 +144,8 @@ export class Job {
   }
 
   #writeStream(terms, write) {
-    const { url, access, ttl } = this.chat.store
-    return writeStream(answerUrl(url, this.turn.id), { ...access, ttl, create: false, ...terms }, write)
+    const { url, access, ttl, isDefaultTtl } = this.chat.store
+    return writeStream(answerUrl(url, this.turn.id), { ...access, ttl, isDefaultTtl, create: false, ...terms }, write)
   }
 
   #reporting(work) {

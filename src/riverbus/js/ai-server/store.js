@@ -21,10 +21,11 @@ export class Store {
   #turns
   #lastRead // the log's `entries`, and the `offset` behind them
 
-  constructor(url, access, ttl) {
+  constructor(url, access, ttl, isDefaultTtl) {
     this.url = url
     this.access = access
     this.ttl = ttl
+    this.isDefaultTtl = isDefaultTtl // if true, a stream that exists keeps its expiry
     this.#turns = new Endpoint(turnsUrl(url), access)
   }
 

@@ -20,6 +20,7 @@ _TAKE = Options(
     Option("NOMKSTREAM"),
     Option("LEASE <ms>"),
     Option("TTL <ms>"),
+    Option("KEEPTTL"),
     Option("RETRY <ms>"),
     Option("NAME <name>"),
 )
@@ -47,7 +48,8 @@ def parse_take(args: list[bytes]) -> commands.BusTake:
     again = writer_fields.read_again(fields)
     from_step = writer_fields.read_from_step(fields)
     key = writable_key(args[1])
-    return commands.BusTake(key, writer, terms, again, "nomkstream" in fields, from_step, "ttl" not in fields)
+    keeps_ttl = "ttl" not in fields or "keepttl" in fields
+    return commands.BusTake(key, writer, terms, again, "nomkstream" in fields, from_step, keeps_ttl)
 
 
 @_with_error_replies

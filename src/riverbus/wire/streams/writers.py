@@ -41,7 +41,7 @@ def read_request(app: App, key: bytes, headers: Headers, body: bytes) -> StreamT
         again = writer_fields.read_again(fields)
         from_step = writer_fields.read_from_step(fields)
         take = StreamTake(key, writer, terms, again, must_exist=action == b"take-existing", from_step=from_step)
-        return take._replace(is_default_ttl="ttl" not in fields)
+        return take._replace(is_default_ttl="ttl" not in fields or fields.get("keepttl", b"").lower() == b"true")
     except ValueError as error:
         raise BadRequest(Cause.WRITER_REQUEST_INVALID(problem=error)) from None
 

@@ -16,8 +16,8 @@ unknowingly combining the output of two attempts.
 The stream also becomes a new incarnation if "continue" names a step, which removes the messages from that step onward
 (steps.py).
 
-A writer sets the expiry if it creates the stream or names a TTL. Otherwise the stream keeps its expiry, even if it is
-replaced, and the writer continues to renew the TTL of the previous attempt.
+A writer sets the expiry if it creates the stream, or names a TTL without KEEPTTL. Otherwise the stream keeps its
+expiry, even if it is replaced, and the writer continues to renew the TTL of the previous attempt.
 """
 
 from __future__ import annotations
