@@ -25,21 +25,21 @@ class _EncryptedError(Exception):
     pass
 
 
-def client_context(ca: File | None = None, cert: File | None = None, key: File | None = None) -> ssl.SSLContext:
-    """Checks the server's certificate and the name in it. By default, it trusts the system's authorities.
+def client_context(
+    ca: File | None = None, cert: File | None = None, key: File | None = None, *, ca_folder: str | None = None
+) -> ssl.SSLContext:
+    """Builds the context of every outgoing TLS connection. It checks the server's certificate and the name in it.
 
-    Raises ValueError.
+    Without `ca` and `ca_folder`, it trusts the system's authorities. Raises ValueError.
     """
     try:
         with _for_openssl(ca) if ca else nullcontext() as ca_file:
-            context = ssl.create_default_context(cafile=ca_file)
+            context = ssl.create_default_context(cafile=ca_file, capath=ca_folder)
     except OSError as error:
         raise ValueError(f"{ca}: {_reason(error)}") from None
     context.minimum_version = ssl.TLSVersion.TLSv1_2
-    if ca:
-        # Python's default refuses a CA without a key usage, as `openssl req -x509` makes it. Nodes accept such a CA
-        # from each other, so their edges and clients do, too.
-        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    # Python's default refuses a CA without a key usage, as `openssl req -x509` makes it, even if the system trusts it.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     if cert is not None:
         load(context, cert, key)
     return context

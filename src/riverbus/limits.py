@@ -545,8 +545,9 @@ NAME_CACHE_S = 5.0  # a host's addresses are reused for so long, unless connecti
 REQUESTS_OUT_MAX = 4096  # requests to all webhooks at once. Each needs a file, and a thread while its host is resolved
 REQUEST_WAIT_S = 30.0  # a request waits so long for a file. It then fails, since another node may be the leader by now
 REQUEST_URLS_MAX = 16 * 1024  # the URLs whose route and last outcome are remembered
-ANSWER_HEAD_BYTES_MAX = 100 * KIB  # of a response's headers. A site's security policy can exceed 8 KiB
-ANSWER_LINES_MAX = 128  # a response's header lines, including those of 1xx responses. Each takes time on the loop
+ANSWER_HEAD_BYTES_MAX = 256 * KIB  # of a response's headers, as in browsers. A webhook's status counts regardless
+ANSWER_LINES_MAX = 1000  # ... and their lines, which take some milliseconds on the loop
+ANSWER_INTERIM_MAX = 1000  # the 1xx responses before a final one: one every 10 ms until a request times out
 HOOK_BODY_S = 0.25  # the wait for the body of a webhook's response. The status is then reported without it
 
 # --- windows ----------------------------------------------------------------------------------------------------------
@@ -690,6 +691,10 @@ HOOK_DOWN_AFTER = 100  # after so many failures in a row, all requests are probe
 HOOK_PROBE_S = 0.1  # the pause between probes, and so the delay until a busy site notices that its receiver is back
 HOOK_PROBE_S_MAX = 10.0  # probes with events that have already failed alone slow down to this pause
 HOOK_OUTAGE_S_MAX = 86_400.0  # events wait so long for a receiver that accepts nothing
+HOOK_REPORT_S = 0.02  # finished events are collected so long for one log entry. After a crash, they are repeated
+HOOK_OUTAGE_REPORT_S = 10.0  # the log learns so often how long an outage has lasted. A failover loses the rest
+HOOK_LOOKAHEAD_S = 1.0  # the events behind a failing event are tried for so long at first, and then twice as long
+HOOK_LOOKAHEAD_PAUSE = 40  # the next lookahead waits so many times as long as one took, so that few meet a recovery
 HOOK_DROPS_SHOWN_S = 3600.0  # `doctor` reports a webhook's dropped events for so long
 HOOK_CHANNELS_AHEAD = 1024  # a sender reads no more events while so many channels wait for their first attempt
 HOOK_CHANNELS_MAX = 65_536  # ... or while it tracks so many, including those that fail. Each takes about 400 bytes

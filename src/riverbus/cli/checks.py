@@ -24,6 +24,7 @@ import typer
 from rich.table import Table
 from rich.text import Text
 
+from riverbus.certificates import client_context
 from riverbus.cli import output
 from riverbus.cli.options import Json, Login, with_login
 from riverbus.client.address import parse_url
@@ -108,7 +109,7 @@ def _results(url: str, login: Login, words: list[str], may_configure: bool) -> I
 
     if login.user or login.password or login.password_file:
         raise ValueError("a Pusher server has no users: write the app's KEY:SECRET@ before the host")
-    return check_pusher(site_of(url, login.tls_files.context()), is_wanted)
+    return check_pusher(site_of(url, login.tls_files.context() or client_context()), is_wanted)
 
 
 def _print(result: Result) -> None:

@@ -65,10 +65,9 @@ def _any_certificate(tls: Tls) -> ssl.SSLContext | None:
     """
     if tls.cert is None:
         return None
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = certificates.client_context(cert=tls.cert, key=tls.key)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
-    certificates.load(context, tls.cert, tls.key)
     return context
 
 

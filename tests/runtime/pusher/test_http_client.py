@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from riverbus.certificates import client_context
 from riverbus.runtime import outgoing
 from riverbus.runtime.pusher.http_client import client_factory
 from riverbus.runtime.pusher.http_connection import HttpConnection
@@ -68,6 +69,35 @@ async def test_a_self_signed_certificate_needs_trust_and_the_right_name(
         monkeypatch.setenv(variable, str(tmp_path / path))
         assert (await post(url)).status == 204
         assert "mismatch" in (await post(url.replace("127.0.0.1", "localhost"))).error
+
+
+@pytest.mark.parametrize(("variable", "path"), [("SSL_CERT_FILE", "trusted/cert.pem"), ("SSL_CERT_DIR", "trusted")])
+@pytest.mark.usefixtures("self_signed")
+async def test_an_authority_that_openssl_made_without_a_key_usage_is_trusted(variable, path, tmp_path, monkeypatch):
+    issue = "req -x509 -CA trusted/cert.pem -CAkey key.pem -newkey ed25519 -nodes -keyout own.key -out own.pem"
+    names = "-subj /CN=own -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
+    await asyncio.to_thread(subprocess.check_output, ["openssl", *issue.split(), *names.split()], cwd=tmp_path)
+    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    tls.load_cert_chain(tmp_path / "own.pem", tmp_path / "own.key")
+    monkeypatch.setenv(variable, str(tmp_path / path))
+    async with answering(EMPTY, [], tls=tls) as plain:
+        assert await post(plain.replace("http:", "https:")) == (204, b"", "")
+        _, writer = await asyncio.open_connection("127.0.0.1", urlsplit(plain).port, ssl=client_context())
+        writer.close()
+        await writer.wait_closed()
+
+
+async def test_a_proxy_s_status_is_never_taken_for_that_of_the_receiver(monkeypatch):
+    async def tunnel(reader, writer):
+        with closing(writer):
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(b"HTTP/1.1 200 OK\r\n" + b"a: b\r\n" * 5000 + b"\r\n")
+
+    async with await asyncio.start_server(tunnel, "127.0.0.1", 0) as proxy:
+        address = f"127.0.0.1:{proxy.sockets[0].getsockname()[1]}"
+        monkeypatch.setenv("https_proxy", address)
+        status, _, error = await post(f"https://{address}/")
+    assert (status, error.partition(":")[0]) == (0, "the proxy failed")
 
 
 @pytest.mark.uvloop
@@ -245,10 +275,11 @@ async def test_a_long_body_is_not_read_to_its_end():
     assert 65536 < len(answer.body) < 2_000_000
 
 
-@pytest.mark.parametrize(("size", "status"), [(60_000, 204), (200_000, 0)])
-async def test_a_header_may_be_long_but_is_bounded(size, status):
+@pytest.mark.parametrize(("size", "is_read"), [(200_000, True), (300_000, False)])
+async def test_a_header_may_be_long_but_is_bounded(size, is_read):
     async with answering(b"HTTP/1.1 204 No Content\r\nlink: %b\r\n\r\n" % (b"a" * size), []) as url:
-        assert (await post(url)).status == status
+        status, _, error = await post(url)
+    assert (status, not error) == (204, is_read)
 
 
 async def test_an_error_quotes_neither_url_nor_answer():

@@ -35,8 +35,18 @@ SLOPPY = {
 INVALID = {
     "bad header": OK + b"no colon\x00\r\n\r\n",
     "two lengths": OK + b"content-length: 1\r\ncontent-length: 2\r\n\r\nok",
-    "unknown encoding": OK + b"transfer-encoding: gzip\r\n\r\nok",
-    "many headers": OK + b"a: b\r\n" * 5000 + b"content-length: 0\r\n\r\n",
+    "no status before many headers": b"hello\r\n" + b"a: b\r\n" * 5000 + b"\r\n",
+}
+LARGE = {
+    "150 headers": OK + b"set-cookie: name=value; path=/\r\n" * 150,
+    "long header": OK + b"content-security-policy: " + b"a" * 200_000 + b"\r\n",
+    "many 1xx": b"HTTP/1.1 102 Processing\r\n\r\n" * 500 + OK,
+    "large 1xx": (b"HTTP/1.1 103 Hints\r\n" + b"link: </style.css>\r\n" * 600 + b"\r\n") * 3 + OK,
+}
+UNREADABLE = {
+    "very many headers": OK + b"a: b\r\n" * 5000,
+    "very long header": b"HTTP/1.1 100 Continue\r\n\r\n" + OK + b"a: " + b"b" * 1_000_000 + b"\r\n",
+    "other coding": OK + b"transfer-encoding: gzip, chunked\r\n",
 }
 
 
@@ -89,6 +99,29 @@ async def test_a_sloppy_success_counts_once_and_its_connection_is_not_reused(nam
     async with receiver(respond) as (url, counts):
         assert [answer.is_taken for answer in await post_in_turn(url, 2)] == [True, True]
     assert counts == [1, 1]
+
+
+@pytest.mark.parametrize("status", [200, 500])
+@pytest.mark.parametrize("name", LARGE | UNREADABLE)
+async def test_the_status_of_any_valid_response_counts(name, status):
+    async def respond(writer, _):
+        writer.write((LARGE | UNREADABLE)[name].replace(b"200", b"%d" % status) + b"content-length: 0\r\n\r\n")
+
+    async with receiver(respond) as (url, counts):
+        assert [answer.status for answer in await post_in_turn(url, 2)] == [status, status]
+    assert counts == ([2] if name in LARGE else [1, 1])
+
+
+@pytest.mark.parametrize("name", LARGE | UNREADABLE)
+async def test_a_body_that_is_needed_follows_large_headers_or_the_error_names_the_limit(name):
+    async def respond(writer, _):
+        writer.write((LARGE | UNREADABLE)[name] + b"content-length: 2\r\n\r\n{}")
+
+    client = client_factory()()
+    async with receiver(respond) as (url, _):
+        answer = await client.request("POST", url, {}, b"body", timeout_s=deadline(20), bytes_max=65536)
+        await client.close()
+    assert answer == (200, b"{}", "") if name in LARGE else answer.error.startswith("its answer must")
 
 
 @pytest.mark.parametrize("name", INVALID)
@@ -169,7 +202,7 @@ async def test_a_receiver_that_answers_first_can_still_read_the_whole_request():
     [
         (OK + b"\r\n", bytes(65536), 0, 200),
         (CHUNKED, b"1\r\na\r\n", 0.05, 200),
-        (OK, b"a: b\r\n" * 1000, 0, 0),
+        (OK, b"a: b\r\n" * 1000, 0, 200),
         (b"", b"HTTP/1.1 102 Processing\r\n\r\n" * 1000, 0, 0),
         (b"HTTP/1.1 103 Hints\r\n", b"a: b\r\n" * 1000, 0, 0),
     ],

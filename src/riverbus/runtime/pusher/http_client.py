@@ -27,6 +27,7 @@ import h11
 from yarl import URL
 
 from riverbus import limits
+from riverbus.certificates import client_context
 from riverbus.runtime import outgoing
 from riverbus.runtime.descriptors import RequestQuota, are_short
 from riverbus.runtime.pusher.http_connection import BadAnswer, HttpConnection
@@ -145,6 +146,8 @@ class HttpClient:
             reason = (
                 f"it did not answer within {timeout_s:g} s" if timeout.expired() else _reason_of(error, route.proxy)
             )
+            if isinstance(error, BadAnswer):
+                exchange.status = exchange.status or error.status
             outgoing.drop_tracebacks(error)
             return exchange.answer(reason)
         finally:
@@ -173,7 +176,10 @@ class HttpClient:
         if has_tls:  # as a separate layer, so that `close` can send close_notify and then drop the socket
             await connection.start_tls(self._tls, host)
         if route.tunnel_headers:
-            status = await connection.ask("CONNECT", route.tunnel_headers["Host"], route.tunnel_headers, None)
+            try:
+                status = await connection.ask("CONNECT", route.tunnel_headers["Host"], route.tunnel_headers, None)
+            except BadAnswer as error:  # its status is not that of the receiver
+                raise _BadProxy(f"the proxy failed: {error}") from None
             if not 200 <= status < 300:
                 raise _BadProxy(f"the proxy answered with status {status}")
             await connection.start_tls(self._tls, route.server.host)
@@ -253,11 +259,11 @@ def client_factory() -> Callable[..., HttpClient]:
 
 def _trusted() -> ssl.SSLContext:
     """Loads the authorities that the environment names, or else Mozilla's: a small system may have none of its own."""
-    if file := os.environ.get("SSL_CERT_FILE"):
-        return ssl.create_default_context(cafile=file)
-    if folder := os.environ.get("SSL_CERT_DIR"):
-        return ssl.create_default_context(capath=folder)
-    return ssl.create_default_context(cafile=certifi.where())
+    file, folder = os.environ.get("SSL_CERT_FILE"), os.environ.get("SSL_CERT_DIR")
+    try:
+        return client_context(file or (None if folder else certifi.where()), ca_folder=folder or None)
+    except ValueError as error:
+        raise OSError(f"the trusted certificates cannot be loaded: {error}") from None
 
 
 def _route_to(text: str) -> _Route:

@@ -1,7 +1,8 @@
 """One outgoing HTTP/1.1 connection, which carries one request at a time. h11 parses the responses.
 
 The receiver is not trusted and parsing runs on the node's event loop, so a response is limited in size and in header
-lines, and is parsed in small slices.
+lines, and is parsed in small slices. Beyond those limits, only the status line is read, which is all that a webhook's
+outcome depends on.
 """
 
 from __future__ import annotations
@@ -10,7 +11,9 @@ import asyncio
 import re
 import ssl
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import cache
+from http import HTTPStatus
 from typing import cast
 
 import h11
@@ -24,10 +27,24 @@ _UNREAD_BYTES_MAX = 64 * limits.KIB
 _FLUSH_S = 0.05
 _WITHOUT_BODY = (204, 304)
 _BODY_HEADERS = (b"content-length", b"transfer-encoding")
+_UNREADABLE: dict[int, str] = {  # by the hint in h11's error
+    HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE: (
+        f"its answer must not have more than {limits.ANSWER_LINES_MAX} header lines, "
+        f"or {limits.ANSWER_HEAD_BYTES_MAX} bytes of them"
+    ),
+    HTTPStatus.NOT_IMPLEMENTED: "its answer must have no transfer coding other than chunked",
+}
 
 
 class BadAnswer(Exception):
-    """A response is too large. The message quotes nothing from the response."""
+    """A response may be valid, but cannot be read. The message quotes nothing from the response.
+
+    `status` is that of the final response, or 0 if it is unknown.
+    """
+
+    def __init__(self, message: str, status: int = 0) -> None:
+        super().__init__(message)
+        self.status = status
 
 
 class HttpConnection(asyncio.Protocol):
@@ -42,6 +59,7 @@ class HttpConnection(asyncio.Protocol):
         self._parser = _new_parser()
         self._unread = bytearray()
         self._lines = 0  # parsed since the response last made progress
+        self._start = b""  # the first bytes of the response whose head is being parsed
         self._may_have_excess = False  # bytes may follow that the parser would mistake for the next response
         self._changed = asyncio.Event()
 
@@ -88,14 +106,26 @@ class HttpConnection(asyncio.Protocol):
         lines = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
         if self._layers:
             self._layers[-1].write(f"{method} {target} HTTP/1.1\r\n{lines}\r\n".encode() + (body or b""))
-        self._lines = 0
-        while isinstance(head := await self._next_event(), h11.InformationalResponse):
-            pass
-        assert isinstance(head, h11.Response)
+        head = await self._final_head()
         self._may_have_excess = head.status_code in _WITHOUT_BODY and any(
             name in _BODY_HEADERS and value != b"0" for name, value in head.headers
         )
         return head.status_code
+
+    async def _final_head(self) -> h11.Response:
+        """Skips informational responses, and returns the head of the response that follows them."""
+        for _ in range(limits.ANSWER_INTERIM_MAX + 1):
+            self._lines, self._start = 0, self._parser.trailing_data[0]
+            try:
+                head = await self._next_event()
+            except h11.RemoteProtocolError as error:
+                if error.error_status_hint not in _UNREADABLE:
+                    raise
+                raise BadAnswer(_UNREADABLE[error.error_status_hint], _status_in(self._start)) from None
+            if isinstance(head, h11.Response):
+                return head
+            await asyncio.sleep(0)
+        raise BadAnswer(f"its answer must not follow more than {limits.ANSWER_INTERIM_MAX} informational responses")
 
     async def read(self) -> bytes | None:
         """Returns the next piece of the response's body, or None at its end."""
@@ -106,13 +136,15 @@ class HttpConnection(asyncio.Protocol):
     async def _next_event(self) -> object:
         while (event := self._parser.next_event()) is h11.NEED_DATA:
             if self._lines > limits.ANSWER_LINES_MAX:
-                raise BadAnswer(f"its answer must not have more than {limits.ANSWER_LINES_MAX} header lines")
+                raise h11.RemoteProtocolError("too many lines", HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE)
             while not self._unread and not self._has_ended:
                 self._changed.clear()
                 self._layers[-1].resume_reading()
                 await self._changed.wait()
             part = bytes(self._unread[:_SLICE_BYTES])
             del self._unread[:_SLICE_BYTES]
+            if len(self._start) < _SLICE_BYTES:
+                self._start += part
             self._lines += part.count(b"\n")
             self._parser.receive_data(part)  # an empty part marks the end of the connection
         return event
@@ -137,6 +169,17 @@ class HttpConnection(asyncio.Protocol):
 
 def _new_parser() -> h11.Connection:
     return h11.Connection(h11.CLIENT, max_incomplete_event_size=limits.ANSWER_HEAD_BYTES_MAX)
+
+
+def _status_in(start: bytes) -> int:
+    """Returns the status in a response's first line, or 0 if that is not the valid line of a final response."""
+    parser = _new_parser()
+    parser.send(_request_for("GET"))
+    parser.receive_data(start.partition(b"\n")[0] + b"\n\r\n")
+    with suppress(h11.RemoteProtocolError):
+        if isinstance(head := parser.next_event(), h11.Response):
+            return head.status_code
+    return 0
 
 
 @cache

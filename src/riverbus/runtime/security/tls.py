@@ -55,7 +55,13 @@ def server_context(name: str, tls: Tls) -> ssl.SSLContext:
 
     TLS must be on. `name` is that of the configuration's section. Raises ConfigError.
     """
-    context = _context(name, tls, ssl.PROTOCOL_TLS_SERVER)
+    assert tls.cert is not None
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    try:
+        load(context, tls.cert, tls.key, tls.ca)
+    except ValueError as error:
+        raise ConfigError([f"{name}: {error}"]) from None
     context.options |= ssl.OP_NO_RENEGOTIATION  # the default only since OpenSSL 3
     if tls.ca is not None:
         is_required = not isinstance(tls, ClientTls) or tls.asks_for_certificates
@@ -64,22 +70,11 @@ def server_context(name: str, tls: Tls) -> ssl.SSLContext:
 
 
 def edge_context(name: str, tls: Tls) -> ssl.SSLContext:
-    """The TLS context with which an edge connects to its homes. It needs no certificate. Raises ConfigError."""
+    """The TLS context with which an edge or a peer dials a node. An edge needs no certificate. Raises ConfigError."""
     try:
         return client_context(tls.ca, tls.cert, tls.key)
     except ValueError as error:
         raise ConfigError([f"{name}: {error}"]) from None
-
-
-def _context(name: str, tls: Tls, protocol: int) -> ssl.SSLContext:
-    assert tls.cert is not None
-    context = ssl.SSLContext(protocol)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
-    try:
-        load(context, tls.cert, tls.key, tls.ca)
-    except ValueError as error:
-        raise ConfigError([f"{name}: {error}"]) from None
-    return context
 
 
 class Certificates:
@@ -103,7 +98,7 @@ class Certificates:
         A node connects to other nodes with the certificate with which it accepts them.
         """
         name, tls = self.name, self._tls
-        context, dialing = server_context(name, tls), _context(name, tls, ssl.PROTOCOL_TLS_CLIENT)
+        context, dialing = server_context(name, tls), edge_context(name, tls)
         if name in _CLIENT_SECTIONS:
             assert tls.cert is not None
             try:
