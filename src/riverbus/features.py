@@ -79,6 +79,7 @@ CORRECTED_TIMES = 16  # revocations and the receipts of outboxes follow a correc
 GENERATED_PREFIXES = 16  # an added app can have the prefix `ID@riverbus:`
 ORDERED_WAITERS = 16  # blocked pops are served in the order of their waiting, whichever node they wait at
 FAILED_READS = 16  # a read that fails in a logged sequence has an error as its reply, and the sequence continues
+HOOK_PROGRESS = 16  # the queue of webhook events has each event's time, and each webhook's progress and outage
 
 # The same for operators. `riverbus upgrade`, doctor and the console show these, and upgrading.md has a row for each.
 NEW_FEATURES: tuple[tuple[int, str], ...] = (
@@ -87,4 +88,5 @@ NEW_FEATURES: tuple[tuple[int, str], ...] = (
     (GENERATED_PREFIXES, "safe prefixes for added apps"),
     (ORDERED_WAITERS, "one order of blocked pops on all nodes"),
     (FAILED_READS, "pipelines that continue after a failed read"),
+    (HOOK_PROGRESS, "webhooks that keep their progress in a failover"),
 )

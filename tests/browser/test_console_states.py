@@ -5,6 +5,7 @@ Each action happens once.
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
@@ -290,9 +291,11 @@ async def open_the_log_of_a_failing_webhook(it: Console) -> None:
     port = it.cluster.nodes[0].http_port
     (await it.api.post("apps/shop", json={"webhooks": [{"url": f"http://127.0.0.1:{port}/none"}]})).raise_for_status()
     async with connect(f"ws://127.0.0.1:{port}/app/shop?protocol=7", proxy=None) as browser:
-        await browser.send('{"event": "pusher:subscribe", "data": {"channel": "room"}}')
+        for number in range(37):
+            await browser.send(json.dumps({"event": "pusher:subscribe", "data": {"channel": f"room-{number}"}}))
         await it.open("app?id=shop&channel=quiet")  # the filter hides the retries, as a long pause between them does
         await it.tab.until(f"{shows('/none is failing: it responded with status 404')} && {shows('Waiting for')}")
+        await it.tab.until(shows("37 events are waiting, the oldest for "))
         assert not await it.tab.run(shows("host and port"))
 
 

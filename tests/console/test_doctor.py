@@ -136,10 +136,16 @@ PLANTED = {
         "URL of app 7 were given up recently (3), the last one in the channel a. The last error: status 500",
     ),
     "webhook_failing": (
-        with_node("1", webhooks={"7": WebhookStatus(50_000, "URL", (WebhookFailures("URL", "refused", True, 0),))}),
-        "URL of app 7 are failing: refused",
+        with_node(
+            "1",
+            webhooks={"7": WebhookStatus(50_000, "URL", (WebhookFailures("URL", "refused", True, 0, "", 37, 50_000),))},
+        ),
+        "URL of app 7 are failing: refused. Events waiting: 37, the oldest for 50 s",
     ),
-    "webhooks_behind": (with_node("1", webhooks={"7": WebhookStatus(50_000, "URL")}), "50 s for delivery to URL"),
+    "webhooks_behind": (
+        with_node("1", webhooks={"7": WebhookStatus(50_000, "URL", waiting=37)}),
+        "50 s for delivery to URL. Events waiting: 37",
+    ),
     "outbox_relay_failing": (with_node("1", warnings={RELAY_OF + "shop": "it reports: a: b"}), "it reports: a: b"),
     "outbox_silent": (with_node("1", up_s=99, outboxes={"a;b": OutboxStatus(1, 40_000, 50_000)}), "'a;b' has reported"),
     "outbox_behind": (with_node("1", outboxes={"shop": OutboxStatus(oldest_ms=50_000)}), "shop has waited for 50 s"),

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.faults.test_presence import joined
-from tests.kit.cluster import make_cluster, operate, running, supervised
+from tests.kit.cluster import Node, make_cluster, operate, running, supervised
 from tests.kit.programs import need
 from tests.kit.waiting import until
 from tests.upgrade.test_rolling_upgrade import BEFORE, THIS, install
@@ -88,6 +88,32 @@ async def test_no_id_is_reused_after_restores_a_disk_rollback_or_a_new_cluster(t
             await node.kill()
             assert receiver.accepted == ([step] if step == "new cluster" else ["pending", step])
     receiver.assert_each_event_has_one_id_of_its_own()
+
+
+async def test_a_webhook_that_is_down_causes_no_repeats_at_another_after_a_restart_or_a_kill(tmp_path):
+    async def join(user):
+        follower = next(node for node in cluster.nodes if node is not leader)
+        async with joined(follower, user):
+            await until(lambda: user in healthy.accepted, f"the join of {user} is accepted")
+
+    async with receiving() as healthy, receiving() as down:
+        down.is_down = True
+        config = healthy.config.replace("}]", "}, " + down.config.partition("webhooks = [")[2].strip())
+        async with running(tmp_path, shards=1, config=config) as cluster:
+            users = []
+            for end in (Node.stop, Node.kill):
+                leader = await cluster.busiest_leader()
+                for number in range(20):
+                    users.append(f"{end.__name__}-{number}")
+                    await join(users[-1])
+                await end(leader)
+                await leader.start()
+                await cluster.wait_ready()
+            await join("last")  # it follows every repeat, because all events are of one channel
+            down.is_down = False
+            await until(lambda: "last" in down.accepted, "the other webhook has caught up")
+    assert list(dict.fromkeys(healthy.accepted)) == list(dict.fromkeys(down.accepted)) == [*users, "last"]
+    assert all(healthy.accepted.count(user) == 1 for user in users[:19])  # later ones may have been in flight
 
 
 @pytest.mark.long

@@ -6,15 +6,20 @@ change them: its stored set was made of them.
 
 from __future__ import annotations
 
-from riverbus.commands import LevelSet, RevokeTokens, StepClock, WithdrawAccess
+from riverbus.commands import Hook, HooksProgress, LevelSet, QueueHooks, RevokeTokens, StepClock, WithdrawAccess
 from tests.golden import waiters
 
 BACK_S = 7200
 AHEAD_S = 1_700_000_000 + 3 * BACK_S
+NEXT_HOOK = 87
+PROGRESS = {7: True, 2**64 - 1: False}
+OUTAGES = {2**64 - 1: 60_000}
 FRAMES_OF_16 = waiters.FRAMES
 ENTRIES_OF_16 = (
     LevelSet(16),
     RevokeTokens("16", "zoe", AHEAD_S),
     StepClock(2, -1000 * BACK_S),  # it moves all rows that are in the future
     WithdrawAccess("16", "zoe", AHEAD_S, "private-team"),
+    QueueHooks((Hook("channel_occupied", b"16:room"),) * 3),
+    HooksProgress((NEXT_HOOK,), ((NEXT_HOOK + 1, PROGRESS), (NEXT_HOOK + 9, PROGRESS)), OUTAGES),
 )

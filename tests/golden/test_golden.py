@@ -260,6 +260,17 @@ def test_stored_revocations_have_followed_a_correction_of_the_clocks(tmp_path: P
         assert [(row.until_s, row.step) for row in rows] == [(second, 3) for second in (*moved, level_16.AHEAD_S)]
 
 
+def test_stored_webhook_events_have_their_time_and_their_progress(tmp_path: Path) -> None:
+    stored = Path(__file__).with_name("level-16")
+    with (stored / "data.backup").open("rb") as file:
+        backed_up = [machine for _, machine in states(BackupReader(file))]
+    for machine in (snapshot_of(stored, volume_of(stored, tmp_path)), *backed_up):
+        queue = machine.keyspace.tables.hooks
+        assert (dict(queue.progress), queue.outages) == ({level_16.NEXT_HOOK + 1: level_16.PROGRESS}, level_16.OUTAGES)
+        assert queue.after(0)[0][1].queued_ms is None
+        assert queue.after(level_16.NEXT_HOOK)[0][1].queued_ms == queue.first_report_ms - STEP_MS
+
+
 def test_stored_apps_keep_their_settings_and_the_ids_that_were_used(tmp_path: Path) -> None:
     stored = Path(__file__).with_name("level-10")
     with (stored / "data.backup").open("rb") as file:

@@ -11,6 +11,7 @@ from riverbus.commands import Hook, HooksSent
 from riverbus.core.cluster.dead_processes import DeadProcessCleanup
 from riverbus.core.pusher import admissions, subscribing
 from riverbus.core.pusher.client_events import ClientWebhookEvents
+from riverbus.core.pusher.hook_reports import HookReports
 from riverbus.core.pusher.hooks import Hooks
 from riverbus.core.pusher.member_lists import MemberList, _answer_of
 from riverbus.core.pusher.members import Presence
@@ -72,6 +73,13 @@ def told_as_posted_too_soon() -> Iterator[None]:
         write(hooks._backend, shard, HooksSent(tuple([number for number, _ in rows])))
 
     with patch.object(Hooks, "_offer", hasty):
+        yield
+
+
+@contextmanager
+def only_the_leader_knows_the_progress() -> Iterator[None]:
+    """The log learns nothing about a hook until the last webhook has accepted it."""
+    with patch.object(HookReports, "add_progress", lambda *_: None):
         yield
 
 
@@ -181,6 +189,7 @@ PUSHER_MUTANTS: dict[str, Mutant] = {
     "dead nodes keep their members": Mutant(dead_nodes_keep_their_members, ("E2",), _PAGES),
     "list taken before the entry": Mutant(list_taken_before_the_entry, ("E1",), _PAGES),
     "hooks told as posted too soon": Mutant(told_as_posted_too_soon, ("E2", "E4"), _PAGES),
+    "only the leader knows the progress": Mutant(only_the_leader_knows_the_progress, ("E4",), _PAGES),
     "left out for good": Mutant(left_out_for_good, ("E8",), _FULL),
     "left out in silence": Mutant(left_out_in_silence, ("E2",), _FULL),
     "refused with room": Mutant(refused_with_room, ("E9",), _FULL),

@@ -11,7 +11,7 @@ from msgspec import Meta
 
 from riverbus.commands.bounds import U64, Count, Name, Value, Word
 from riverbus.commands.facts import command
-from riverbus.features import DATABASES_AND_SCRIPTS, SIGNED_IDS, TOKENS, WITHDRAWALS
+from riverbus.features import DATABASES_AND_SCRIPTS, HOOK_PROGRESS, SIGNED_IDS, TOKENS, WITHDRAWALS
 from riverbus.limits import WEB_CHANNEL_LENGTH_MAX, WEB_USER_LENGTH_MAX
 
 OCCUPANCY, MEMBERS, COUNTS = 1, 2, 4
@@ -77,12 +77,22 @@ class WithdrawAccess(NamedTuple):
 class Hook(NamedTuple):
     """An event for webhooks. `more` is a JSON object with its fields other than `name` and `channel`.
 
-    In a shard's queue, the object is preceded by the event's tag, if it has one (core/state/hooks.py).
+    In a shard's queue, the object is preceded by `TAG@TIME`, or at older levels by less (core/state/hooks.py).
     """
 
     name: Word
     channel: Name
     more: Value = b"{}"
+
+    @property
+    def tag(self) -> bytes:
+        return self.more[: self.more.find(b"{")].partition(b"@")[0]
+
+    @property
+    def queued_ms(self) -> int | None:
+        """The shard's steady time at which the event was queued, if the event has one."""
+        time = self.more[: self.more.find(b"{")].partition(b"@")[2]
+        return int(time) if time else None
 
 
 @command("", log=99, work=lambda it: 1 + len(it.hooks) // 2, is_followed=True)
@@ -97,6 +107,25 @@ class HooksSent(NamedTuple):
     """Removes hooks that need not be posted any more. Reply: how many of them were waiting."""
 
     numbers: tuple[Count, ...]
+
+
+@command("", log=105, level=HOOK_PROGRESS, frees_space=True, work=lambda it: 1 + it.rows // 2)
+class HooksProgress(NamedTuple):
+    """Records what a shard's next leader needs to continue the deliveries. Reply: as for `HooksSent`.
+
+    `removed` has the hooks that no webhook needs any more. `partly_finished` says for other hooks, by webhook ID, which
+    webhooks have accepted or given up the hook (True), and which also want it (False). True never changes to False.
+
+    `outages` replaces the milliseconds for which each failing webhook has accepted nothing, unless it is None.
+    """
+
+    removed: tuple[Count, ...] = ()
+    partly_finished: tuple[tuple[Count, dict[U64, bool]], ...] = ()
+    outages: dict[U64, Count] | None = None
+
+    @property
+    def rows(self) -> int:
+        return len(self.removed) + len(self.partly_finished)
 
 
 @command("", log=120, level=DATABASES_AND_SCRIPTS, work=lambda it: 1 + len(it.hooks) // 2, is_followed=True)

@@ -409,7 +409,8 @@ TABLE: tuple[Trouble | Alert, ...] = (
     Trouble(
         "webhook_failing",
         webhooks.failing,
-        "requests to the webhook {url} of app {app} are failing: {error}",
+        "requests to the webhook {url} of app {app} are failing: {error}. Events waiting: {waiting}, the oldest for "
+        "{time}",
         "events wait for up to a day while the backend accepts nothing. If it accepts other events, a rejected event "
         "is given up after the webhook's `retry` period",
         "check the backend's responses: riverbus app log {app} --kind webhook. If requests time out, lower the "
@@ -418,7 +419,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     Trouble(
         "webhooks_behind",
         webhooks.behind,
-        "a webhook event of app {app} has been waiting {time} for delivery to {url}",
+        "a webhook event of app {app} has been waiting {time} for delivery to {url}. Events waiting: {waiting}",
         "the backend receives events late. Events are dropped if too many are waiting",
         "check the backend's responses: riverbus app log {app} --kind webhook. If they are 2xx, raise the webhook's "
         "concurrency or batch, or make the backend respond faster. For a single busy channel, raise batch",

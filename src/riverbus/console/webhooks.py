@@ -24,12 +24,14 @@ def _failures(facts: Facts) -> list[tuple[tuple[str, str], WebhookFailures]]:
 
 def _errors(facts: Facts) -> dict[tuple[str, str], str]:
     """Returns the last error of each failing webhook, by app and URL."""
-    return {webhook: each.last_error for webhook, each in _failures(facts) if each.is_failing}
+    return {webhook: each.last_error or "no response yet" for webhook, each in _failures(facts) if each.is_failing}
 
 
 def failing(facts: Facts) -> Iterator[Fields]:
     for (app, url), error in _errors(facts).items():
-        yield {"app": app, "url": url, "error": error}
+        parts = [each for webhook, each in _failures(facts) if webhook == (app, url)]
+        waiting, oldest_ms = sum(each.waiting for each in parts), max(each.oldest_ms for each in parts)
+        yield {"app": app, "url": url, "error": error, **_backlog(waiting, oldest_ms)}
 
 
 def dropping(facts: Facts) -> Iterator[Fields]:
@@ -44,7 +46,12 @@ def dropping(facts: Facts) -> Iterator[Fields]:
 
 
 def behind(facts: Facts) -> Iterator[Fields]:
-    errors = _errors(facts)
-    for app, status in dict(_statuses(facts)).items():
+    errors, statuses = _errors(facts), _statuses(facts)
+    for app, status in dict(statuses).items():
         if status.oldest_ms > 1000 * BEHIND_S and (app, status.url) not in errors:
-            yield {"app": app, "url": status.url, "time": span(status.oldest_ms / 1000)}
+            waiting = sum(each.waiting for other, each in statuses if (other, each.url) == (app, status.url))
+            yield {"app": app, "url": status.url, **_backlog(waiting, status.oldest_ms)}
+
+
+def _backlog(waiting: int, oldest_ms: int) -> dict[str, str]:
+    return {"waiting": f"{waiting:,}", "time": span(oldest_ms / 1000)}

@@ -33,7 +33,8 @@ from riverbus.sim.process import SimProcess
 from riverbus.wire.pusher.encoder import encoders_for
 from riverbus.wire.pusher.reading import read
 
-APP = App(id="1", key="key", secret="a secret", prefix=b"1:", webhooks=(Webhook(url="https://backend", batch=3),))
+_DOWN = Webhook(url="https://down", batch=100)  # it keeps events in the queue that the other webhook has accepted
+APP = App(id="1", key="key", secret="a secret", prefix=b"1:", webhooks=(Webhook(url="https://backend", batch=3), _DOWN))
 OTHER_APP = App(id="2", key="other key", secret="another secret, long enough for tokens", prefix=b"2:")
 _PONG_S = 30.0
 _USERS = 4
@@ -119,7 +120,10 @@ class WebSocketClient(SimSocket):
 
 
 class Backend:
-    """Takes webhooks of the app (`Poster` of core/pusher/ports.py), but not always, and not always in time."""
+    """Takes webhooks of the app (`Poster` of core/pusher/ports.py), but not always, and not always in time.
+
+    The webhook `_DOWN` takes nothing until the faults end.
+    """
 
     def __init__(self, web_clients: WebClients, node: SimProcess, random: Random) -> None:
         self._web_clients = web_clients
@@ -129,15 +133,20 @@ class Backend:
 
     def post(self, url: str, headers: Mapping[str, str], body: bytes, done: Callable[[HookAnswer], None]) -> None:
         delay_s, is_lost = self._random.uniform(0.001, 0.05), self._random.random() < 0.02
+        checker, names = self._web_clients.checker.hooks, headers["X-Riverbus-Hook"]
+        if url != _DOWN.url:
+            checker.on_posted(self._node, names)
 
         def answer(is_taken: bool) -> None:
             if self._node.boot == self._boot:
                 self._node.on_client_bytes(lambda: done(HookAnswer(200 if is_taken else 503)))
+                if is_taken and url != _DOWN.url:
+                    checker.on_accepted(self._node, names)
 
         def arrive() -> None:
-            is_up = self._web_clients.clock.now % 7.0 < 5.0 or self._web_clients.is_stopped
-            if is_up:
-                self._web_clients.checker.hooks.on_request(headers["X-Riverbus-Hook"], msgspec.json.decode(body))
+            is_up = (url != _DOWN.url and self._web_clients.clock.now % 7.0 < 5.0) or self._web_clients.is_stopped
+            if is_up and url != _DOWN.url:
+                checker.on_request(names, msgspec.json.decode(body))
             self._web_clients.clock.after(HOOK_ANSWER_S if is_lost else delay_s, lambda: answer(is_up and not is_lost))
 
         self._web_clients.clock.after(delay_s, arrive)

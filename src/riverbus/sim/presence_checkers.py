@@ -5,7 +5,7 @@
 - E3: A member that was disconnected for less than the grace period is not removed, even if nodes crash or the
   member returns with a new info.
 - E4: A webhook receives every member change in log order, and every client event that was delivered. A repeated webhook
-  event has the same ID.
+  event has the same ID. An accepted event is not repeated once its leader has had the time to log the delivery.
 
 Some runs use a small presence table that overflows, and regains free capacity after the faults end. Two more rules
 apply to those runs:
@@ -26,8 +26,11 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import chain, product
+from math import inf
 from typing import TYPE_CHECKING, Any
 
+from riverbus.core.engine import Engine
+from riverbus.core.model.levels import HOOK_PROGRESS
 from riverbus.limits import DEPARTED_S, WEB_GRACE_S
 from riverbus.sim.bounds import SMALL_TABLE
 
@@ -37,6 +40,7 @@ if TYPE_CHECKING:
     from riverbus.sim.browsers import Browser, WebSocketClient
     from riverbus.sim.cluster import SimCluster
     from riverbus.sim.node import SimNode
+    from riverbus.sim.process import SimProcess
 
 ROOM = "presence-room"
 FILLER = "filler-"  # what the names of the channels that fill a small table begin with
@@ -44,6 +48,7 @@ _POLL_S = 0.5
 _UNREACHED_S = DEPARTED_S - 2 * _POLL_S
 _RIPPLE_S = 5.0  # what a leader wrote about an unreached node comes into force so long after it is back
 _TOLERANCE_S = 0.2
+_REPORT_ROUNDS = 3  # the report that is in flight, the one with the delivery, and a spare
 
 
 class HookChecker:
@@ -58,6 +63,8 @@ class HookChecker:
         self.said: set[str] = set()  # the texts that web clients said to each other
         self._heard: set[str] = set()  # the texts that other web clients have heard
         self._posted: set[str] = set()
+        self._clock = world.clock
+        self._logged_by: dict[str, int] = {}  # by name: the log has the event's delivery at this index or earlier
 
     def on_heard(self, app: str, text: str) -> None:
         """Notes a client event that a web client has heard, which a webhook must report too.
@@ -71,6 +78,34 @@ class HookChecker:
     def unposted(self) -> set[str]:
         """The texts that web clients have heard from each other, but the backend has not."""
         return self._heard - self._posted
+
+    def on_accepted(self, node: SimProcess, names: str) -> None:
+        """Notes that a node has learned of the delivery of these events."""
+        for name in names.split(","):
+            if name not in self._logged_by:
+                self._await_report(node, node.boot, name, _REPORT_ROUNDS, 0)
+
+    def _await_report(self, node: SimProcess, boot: int, name: str, rounds: int, after_ms: int) -> None:
+        """Follows a leader until it has committed `rounds` entries, each proposed well after the previous one."""
+        shard = int(name.partition("-")[0])
+        if node.boot != boot or not isinstance(core := node.core, Engine) or not core.leads(shard):
+            return
+        machine = core.machines[shard]
+        if machine.level < HOOK_PROGRESS:
+            return
+        if machine.time_ms >= after_ms:
+            if not rounds:
+                self._logged_by[name] = machine.applied_index
+                return
+            rounds, after_ms = rounds - 1, core.time_ms(shard) + round(1000 * _POLL_S)
+        self._clock.after(_POLL_S, partial(self._await_report, node, boot, name, rounds, after_ms))
+
+    def on_posted(self, node: SimProcess, names: str) -> None:
+        """Checks that a node posts no event whose delivery its own log must contain."""
+        assert isinstance(node.core, Engine)
+        for name in names.split(","):
+            if node.core.machines[int(name.partition("-")[0])].applied_index >= self._logged_by.get(name, inf):
+                self._say(f"node {node.id} repeats {name}, which was accepted long ago")
 
     def on_request(self, names: str, body: dict[str, Any]) -> None:
         """Checks the events of a webhook request, and that a repeated one is unchanged.

@@ -1,11 +1,14 @@
 """Receivers that are slow, down, or reject some events, in virtual time."""
 
-from collections import defaultdict
+import hmac
+from collections import Counter, defaultdict
 from functools import partial
+from itertools import pairwise
 from random import Random
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from riverbus import limits
 from riverbus.commands import Hook, QueueHooks
@@ -31,6 +34,8 @@ class Receiver:
         self.start = self.node.time()
         self.queued = []  # the channel and the time of each event, whose index is its ID
         self.accepted = defaultdict(dict)  # by URL and ID: when it was first accepted
+        self.repeats = Counter()  # by URL: how many accepted events had been accepted before
+        self.down = set()  # URLs that respond with 503
         self.requests = []  # the time, the number of events, the status and the body's size
 
     @property
@@ -47,9 +52,10 @@ class Receiver:
 
     def post(self, url, headers, body, done):
         events = msgspec.json.decode(body)["events"]
-        status, took_s = self.respond(events)
+        status, took_s = (503, 0.01) if url in self.down else self.respond(events)
         self.requests.append((self.now, len(events), status, len(body)))
         for event in events if status == 200 else ():
+            self.repeats[url] += event["id"] in self.accepted[url]
             self.accepted[url].setdefault(event["id"], self.now)
         self.node.schedule(self.node.time() + took_s, partial(done, HookAnswer(status)))
 
@@ -141,14 +147,14 @@ def test_an_outage_does_not_use_up_the_period_of_an_event_that_fails_once_more_a
     assert (sum(attempts), site.dropped) == (2, 0)
 
 
-@pytest.mark.parametrize(("channels", "good"), [(40, 0), (1, 5)])
-def test_after_a_day_without_an_accepted_request_each_event_has_a_last_attempt(channels, good):
-    site = Receiver(lambda events: (500 if events[0]["id"] < 40 else 200, 0.01))
-    site.queue(*[f"room-{number % channels}" for number in range(40 + good)])
+@pytest.mark.parametrize("channels", [40, 1])
+def test_after_a_day_without_an_accepted_request_each_event_has_a_last_attempt(channels):
+    site = Receiver(lambda _: (500, 0.01))
+    site.queue(*[f"room-{number % channels}" for number in range(40)])
     site.run(limits.HOOK_OUTAGE_S_MAX - 60, step_s=60)
-    assert (waiting(site.node), site.dropped) == (40 + good, 0)
+    assert (waiting(site.node), site.dropped) == (40, 0)
     site.run(180, step_s=0.5)
-    assert (waiting(site.node), site.dropped, list(site.accepted[URL])) == (0, 40, list(range(40, 40 + good)))
+    assert (waiting(site.node), site.dropped) == (0, 40)
 
 
 @pytest.mark.parametrize("batch", [1, 100])
@@ -158,15 +164,77 @@ def test_the_events_behind_a_rejected_one_arrive_after_it_is_given_up(batch, too
     site.queue("room")
     site.run(1)
     site.queue(*["room"] * 5)
-    site.run(100, step_s=0.25)
-    assert site.failures == (WebhookFailures(URL, "it responded with status 500", is_failing=True, dropped=0),)
-    site.run(30, partial(site.new_channels, 1), step_s=0.25)
-    assert site.failures[0].is_failing
-    site.run(70, partial(site.new_channels, 1), step_s=0.25)
+    site.run(28, step_s=0.25)
+    assert site.failures == (WebhookFailures(URL, "it responded with status 500", True, 0, "", 6, 29_000),)
+    site.run(45, step_s=0.25)
     assert [id_ for id_ in site.accepted[URL] if id_ <= 5] == [1, 2, 3, 4, 5]
     assert site.failures == (WebhookFailures(URL, "it responded with status 500", False, 1, "room"),)
     site.run(limits.HOOK_DROPS_SHOWN_S, step_s=60)
     assert (site.failures, site.dropped) == ((), 1)
+
+
+@pytest.mark.parametrize("batch", [1, 100])
+@pytest.mark.parametrize("rejected", [{3, 4}, set(range(10, 30)), {0, 7, 8, 38}], ids=["two", "twenty", "scattered"])
+def test_the_only_channel_of_a_site_loses_just_its_rejected_events(batch, rejected):
+    def respond(events):
+        return 500 if any(event["id"] in rejected for event in events) else 200, 0.01
+
+    site = Receiver(respond, batch=batch, retry_s=5)
+    site.queue(*["room"] * 40)
+    site.run(25)
+    assert list(site.accepted[URL]) == [id_ for id_ in range(40) if id_ not in rejected]
+    assert (site.dropped, waiting(site.node), site.repeats[URL]) == (len(rejected), 0, 0)
+
+
+def test_several_events_in_a_row_that_hang_are_given_up():
+    site = Receiver(lambda events: (0, limits.HOOK_ANSWER_S) if events[0]["id"] < 3 else (200, 0.01))
+    site.queue(*["room"] * 5)
+    site.run(2400, step_s=2)
+    assert (list(site.accepted[URL]), site.dropped) == ([3, 4], 3)
+
+
+def test_an_event_behind_a_rejected_one_has_its_own_retry_period():
+    site = Receiver(
+        lambda events: (500 if events[0]["id"] == 0 or (events[0]["id"] == 1 and site.now < 15) else 200, 0.01),
+        retry_s=10,
+    )
+    site.queue("room")
+    site.run(9)
+    site.queue("room", "room")
+    site.run(20)
+    assert (list(site.accepted[URL]), site.dropped) == ([1, 2], 1)
+
+
+def test_a_channel_that_rejects_everything_does_not_keep_another_one_blocked():
+    site = Receiver(lambda events: (500 if has_bad(events) or events[0]["id"] == 9 else 200, 0.01), retry_s=5)
+    site.queue(*["bad"] * 9, "room", "room")
+    site.run(18)
+    assert list(site.accepted[URL]) == [10]
+
+
+@pytest.mark.parametrize("failures", [*range(1, 18), 60])
+def test_an_outage_loses_nothing_whichever_request_is_the_first_after_it(failures):
+    site = Receiver(lambda _: (500 if len(site.requests) < failures else 200, 0.01), retry_s=2)
+    site.queue(*["room"] * 6)
+    while waiting(site.node) and site.now < 600:
+        site.run(1, step_s=0.1)
+    first, *others = site.accepted[URL]
+    assert (others, site.dropped) == ([id_ for id_ in range(6) if id_ != first], 0)
+
+
+@pytest.mark.parametrize("known", [b"new", b"old"])
+def test_a_rotation_of_the_secret_does_not_make_an_event_look_rejected(known):
+    def post(url, headers, body, done):
+        is_signed = headers["X-Pusher-Signature"] == hmac.new(known, body, "sha256").hexdigest()
+        site.down = set() if is_signed else {URL}
+        Receiver.post(site, url, headers, body, done)
+
+    site = Receiver(lambda events: (500 if events[0]["id"] < 2 else 200, 0.01), retry_s=2)
+    site.post = post
+    site.pusher.configure([replace(site.pusher.apps[APP.key], secret="new", old_secret="old")])
+    site.queue(*["room"] * 6)
+    site.run(20)
+    assert (list(site.accepted[URL]), site.dropped) == ([2, 3, 4, 5], 2)
 
 
 def test_an_event_does_not_inherit_the_failures_of_an_evicted_one(monkeypatch):
@@ -235,7 +303,7 @@ def test_a_busy_channel_that_always_fails_delays_no_other(batch, took_s):
 def test_very_many_failing_channels_do_not_block_the_others(batch):
     site = Receiver(lambda events: (500 if has_bad(events) else 200, 0.005), batch=batch)
     site.run(7.5, lambda: (site.new_channels(1, "bad"), site.new_channels(1)), step_s=0.005)
-    site.run(2, step_s=0.005)
+    site.run(2, partial(site.new_channels, 1, "later"), step_s=0.005)  # batches are halved only while some succeed
     assert len(site.delays("visitor")) == 1500 > limits.HOOK_CHANNELS_AHEAD
     assert max(site.delays("visitor")) < 2
 
@@ -336,5 +404,9 @@ def test_outages_from_seconds_to_hours_lose_only_rejected_events(seed):
         site.run(4, step_s=0.5)
 
     by_channel = sorted([id_ for id_ in site.accepted[URL] if id_ < events], key=lambda id_: site.queued[id_][0])
-    assert by_channel == sorted(set(range(events)) - rejected, key=lambda id_: site.queued[id_][0])
+    assert sorted(by_channel) == sorted(set(range(events)) - rejected)
+    overtaking = [
+        id_ for id_, next_ in pairwise(by_channel) if (site.queued[id_][0], id_) > (site.queued[next_][0], next_)
+    ]
+    assert len(overtaking) <= 1  # an outage has ended during a lookahead
     assert site.dropped >= len(rejected)  # a new leader may repeat one

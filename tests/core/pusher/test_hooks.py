@@ -248,6 +248,7 @@ def test_requests_that_another_webhook_accepts_do_not_shorten_the_wait_of_a_day(
         node.advance(0.5)
         node.settle()
     node.advance(limits.HOOK_OUTAGE_S_MAX)
+    node.settle()
     poster.answer(is_taken=False)
     node.advance(0.5)
     node.settle()
@@ -281,7 +282,7 @@ def test_a_new_leader_posts_what_the_log_has(node: FakeNode) -> None:
     assert [event["name"] for event in poster.take()] == ["channel_occupied"]
     node.is_leader = False
     node.advance(1.0)
-    poster.answer()
+    poster.answer(is_taken=False)
     node.advance(1.0)
     assert waiting(node) == 1
     node.is_leader = True
@@ -476,10 +477,10 @@ def test_the_status_has_the_age_of_the_oldest_hook_until_it_is_taken(node: FakeN
     for _ in range(2):
         queue(node, 0)
         node.advance(0.4)
-    assert pusher.hooks.status() == {app.id: WebhookStatus(800, URL)}
+    assert pusher.hooks.status() == {app.id: WebhookStatus(800, URL, waiting=2)}
     poster.answer()
     poster.waiting.pop()(HookAnswer(error="no route to key=secret"))
-    failing = WebhookFailures(URL, "no route to **********", is_failing=True, dropped=0)
-    assert pusher.hooks.status() == {app.id: WebhookStatus(400, URL, (failing,))}
+    failing = WebhookFailures(URL, "no route to **********", is_failing=True, dropped=0, waiting=1, oldest_ms=400)
+    assert pusher.hooks.status() == {app.id: WebhookStatus(400, URL, (failing,), 1)}
     settle_all(node, poster)
     assert pusher.hooks.status()[app.id].oldest_ms == 0

@@ -6,7 +6,7 @@ import { appLink, appPath, empty, withValues } from './app-parts.js'
 import { KINDS, recordRow } from './app-record.js'
 import { eventForm } from './app-send.js'
 import { h } from './dom.js'
-import { count, many, processNames, time } from './figures.js'
+import { count, duration, many, processNames, time } from './figures.js'
 
 const KEPT_OF_A_KIND = 200 // so a flood of events pushes out no refusal
 const SHOWN = 200
@@ -80,7 +80,7 @@ export function logPart(page, shown) {
   let failures = null // of webhooks. Their retries may be far apart, so the log alone would not show them
   page.every(3000, async () => {
     const { nodes } = await page.ask('api/status')
-    failures = Object.values(nodes).flatMap((node) => node.webhooks?.[id]?.failures ?? [])
+    failures = webhookFailures(Object.values(nodes).flatMap((node) => node.webhooks?.[id]?.failures ?? []))
     draw()
   })
 
@@ -114,7 +114,7 @@ export function logPart(page, shown) {
       chips(rows, kind, choose),
       isNarrowed && h('p', { class: 'soft only' }, 'Only ', Object.entries(subject).map(([name, value], at) => [at > 0 && ' and ', `${SUBJECTS[name]} `, h('code', {}, value)]),
         '. ', h('a', { href: appLink(id, { kind }) }, 'Show all')),
-      failures?.map(webhookFailure),
+      failures,
       omissions(log),
       h('div', { class: 'rows log' }, fitting.slice(-SHOWN).reverse().map((row) => recordRow(row, id, draw))),
       fitting.length >= SHOWN && h('p', { class: 'soft' }, `These are the newest ${SHOWN}.${kind ? '' : ' Choose a kind to see older ones.'}`),
@@ -135,8 +135,16 @@ const omissions = ({ leftOut, lapse }) => [
     'Recording stops soon after you leave or hide this page, so keep it open in a separate window.'),
 ]
 
-const webhookFailure = ({ url, last_error: error, is_failing: isFailing, dropped }) => h('p', { class: 'notice refused' },
-  `The webhook ${url} ${isFailing ? 'is failing' : 'has failed'}${error && `: ${error}`}.`, dropped > 0 && ` ${many(dropped, 'event was', 'events were')} dropped.`)
+// Each leader of a shard reports its own part of a webhook's events.
+const webhookFailures = (reports) => [...Map.groupBy(reports, ({ url }) => url)].map(([url, parts]) => {
+  const total = (name) => parts.reduce((sum, part) => sum + (part[name] ?? 0), 0)
+  const { last_error: error, is_failing: isFailing } = parts.find((part) => part.is_failing) ?? parts[0]
+  const oldest = Math.max(...parts.map((part) => part.oldest_ms ?? 0))
+  return h('p', { class: 'notice refused' },
+    `The webhook ${url} ${isFailing ? 'is failing' : 'has failed'}${error && `: ${error}`}.`,
+    total('waiting') > 0 && ` ${many(total('waiting'), 'event is', 'events are')} waiting, the oldest for ${duration(oldest)}.`,
+    total('dropped') > 0 && ` ${many(total('dropped'), 'event was', 'events were')} dropped.`)
+})
 
 function nothing(id, hasOthers, paused, isUnused) {
   if (paused) return empty('The log is paused', 'Resume it to see new records.')

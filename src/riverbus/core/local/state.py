@@ -328,6 +328,11 @@ def _lease_holders(machine: StateMachine, query: queries.LeaseHolders, _: int) -
     return (0, {}) if lease is None else (lease.news_index, lease.writers)
 
 
+def _about_hook_queue(machine: StateMachine, _: queries.AboutHookQueue, now_ms: int) -> queries.HookQueueFacts:
+    hooks, steady_ms = machine.keyspace.tables.hooks, now_ms - machine.store.clock.jumped_ms
+    return queries.HookQueueFacts(machine.level, steady_ms, hooks.first_report_ms, hooks.outages)
+
+
 ANSWERS: dict[type, Callable[[StateMachine, Any, int], object]] = {
     queries.AppliedIndex: lambda machine, *_: machine.applied_index,
     queries.AppliedTime: lambda machine, *_: machine.time_ms,
@@ -355,6 +360,8 @@ ANSWERS: dict[type, Callable[[StateMachine, Any, int], object]] = {
         machine.keyspace.tables.hooks.dropped,
     ),
     queries.HooksByNumber: lambda machine, query, _: machine.keyspace.tables.hooks.find(query.numbers),
+    queries.HookProgress: lambda machine, query, _: machine.keyspace.tables.hooks.progress_of(query.numbers),
+    queries.AboutHookQueue: _about_hook_queue,
     queries.EvictedHooks: lambda machine, query, _: machine.keyspace.tables.hooks.last_evicted(query.count),
     queries.SubscriberLag: _subscriber_lag,
     queries.ChangedChannels: _changed_channels,

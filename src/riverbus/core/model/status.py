@@ -91,6 +91,8 @@ class WebhookFailures(Struct, frozen=True):
     is_failing: bool
     dropped: int  # events that were given up or evicted
     dropped_channel: str = ""  # the channel of the last such event
+    waiting: int = 0  # events that this webhook has yet to accept
+    oldest_ms: int = 0  # the age of the oldest of those events
 
 
 class WebhookStatus(Struct, frozen=True):
@@ -99,6 +101,7 @@ class WebhookStatus(Struct, frozen=True):
     oldest_ms: int = 0  # the age of the oldest waiting event, or 0
     url: str = ""  # that event's webhook, without its login and parameters
     failures: tuple[WebhookFailures, ...] = ()
+    waiting: int = 0  # events that the webhook at `url` has yet to accept
 
 
 class OutboxStatus(Struct, frozen=True):

@@ -161,6 +161,22 @@ class HooksByNumber(Query[list[tuple[int, Hook]]]):
     numbers: list[int]
 
 
+class HookProgress(Query[dict[int, dict[int, bool]]]):
+    """For those of these webhook events that have any progress: which webhooks have finished with the event."""
+
+    numbers: list[int]
+
+
+class HookQueueFacts(NamedTuple):
+    level: int
+    now_ms: int  # on the clock of `Hook.queued_ms`
+    first_report_ms: int | None  # the time of the events that have none of their own
+    outages: dict[int, int]  # `HooksProgress.outages`
+
+
+class AboutHookQueue(Query[HookQueueFacts]): ...
+
+
 class EvictedHooks(Query[list[tuple[int, bytes]]]):
     """The numbers and channels of the last `count` webhook events that made room for newer ones."""
 

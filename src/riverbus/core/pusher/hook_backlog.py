@@ -12,7 +12,6 @@ import struct
 from bisect import bisect_left
 from collections.abc import Iterable
 from functools import partial
-from itertools import repeat
 from math import inf
 from operator import attrgetter
 from typing import TypeAlias
@@ -31,12 +30,18 @@ class Rows(bytearray):
 
     __slots__ = ()
 
-    def add_numbers(self, numbers: Iterable[int], queued_at: float) -> None:
-        """Adds events whose size is not needed yet."""
-        self.extend(b"".join(map(_ROW.pack, numbers, repeat(queued_at), repeat(0))))
+    @property
+    def row_count(self) -> int:
+        return len(self) // _ROW.size
 
-    def first(self, count: int) -> list[Row]:
-        return list(_ROW.iter_unpack(self[: count * _ROW.size]))
+    def add_numbers(self, events: Iterable[tuple[int, float]]) -> None:
+        """Adds events whose size is not needed yet, each with the time when it was queued."""
+        self.extend(b"".join([_ROW.pack(number, queued_at, 0) for number, queued_at in events]))
+
+    def first(self, count: int, start: int = 0) -> list[Row]:
+        """Returns the first rows whose numbers are at least `start`."""
+        offset = self._offset_of(start) if start else 0
+        return list(_ROW.iter_unpack(self[offset : offset + count * _ROW.size]))
 
     def has(self, number: int) -> bool:
         offset = self._offset_of(number)
@@ -52,6 +57,13 @@ class Rows(bytearray):
         return _ROW.size * bisect_left(offsets, (number,), key=partial(_ROW.unpack_from, self))
 
 
+class Lookahead(Struct, gc=False):
+    """An attempt to deliver one of the events behind a channel's failing first event (hook_schedule.py)."""
+
+    started_at: float
+    ends_at: float
+
+
 class Channel(Struct, eq=False, gc=False):
     """A channel that has events to send. It is either in a request, or in one queue of hook_schedule.py."""
 
@@ -60,12 +72,17 @@ class Channel(Struct, eq=False, gc=False):
     rows: Rows
     oldest_at: float  # when its first event was queued
     sending_until: int = 0  # the number of its last event in a request, if it is in one
+    sending_from: int = 0  # during a lookahead, the events with lower numbers are passed over
+    lookahead: Lookahead | None = None
+    overtaken_by: int = 0  # the event that a lookahead has delivered. The earlier events have one more attempt each
     batch_max: int = limits.HOOK_BATCH_MAX  # the most events in a request with this channel, until one is accepted
     # The failures of its first event:
     tries: int = 0
     failed_at: float = -inf  # it is retried once the receiver has accepted a request that was posted since then
     pause_s: float = 0.0  # the backoff after its last request, or 0 if that request had other events too
     rejected_s: float = 0.0  # how much of the `retry` period is used
+    lookahead_at: float = inf  # when the next lookahead may begin
+    lookaheads: int = 0  # how many have failed
 
     @property
     def first_number(self) -> float:
@@ -80,6 +97,7 @@ class Channel(Struct, eq=False, gc=False):
         """Removes the events with numbers from `first` to `last`."""
         if not first or first == self.first_number:
             self.tries, self.failed_at, self.pause_s, self.rejected_s = 0, -inf, 0.0, 0.0
+            self.lookahead_at, self.lookaheads = inf, 0
         self.rows.discard(first, last)
         self.oldest_at = self.rows.first(1)[0][1] if self.rows else inf
 
@@ -99,6 +117,10 @@ class Backlog:
         self.unread.discard(number, number)
         if name in self.channels:
             self.channels[name].discard(number, number)
+
+    def waiting(self) -> int:
+        """Counts the events that are waiting or in a request."""
+        return self.unread.row_count + sum([channel.rows.row_count for channel in self.channels.values()])
 
     def oldest_unread_at(self) -> float:
         return self.unread.first(1)[0][1] if self.unread else inf

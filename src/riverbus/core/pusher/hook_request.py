@@ -73,8 +73,8 @@ def _ids_of(events: Events) -> str:
     """Lists each event's ID: `SHARD-NUMBER-TAG`, or `SHARD-NUMBER` if the event was queued without a tag."""
     ids = []
     for shard, some in events.items():
-        for number, (_, _, more) in some:
-            tag = more.partition(b"{")[0]
+        for number, hook in some:
+            tag = hook.tag
             ids.append(b"%d-%d-%b" % (shard, number, tag) if tag else b"%d-%d" % (shard, number))
     return b",".join(ids).decode()
 

@@ -1,7 +1,7 @@
 """Chooses the events for a webhook's next request, and decides when to give up an event. It performs no I/O.
 
 To preserve the order of a channel's events, at most one request at a time contains events of that channel. Between
-requests, the channel waits in one of three queues.
+requests, the channel waits in one of four queues.
 
 A failed request does not show whether the receiver is down or has rejected one of the events, so a failure alone
 changes nothing. A failed channel is *retried* once the receiver has accepted another request. If the retry fails too,
@@ -9,6 +9,11 @@ its events are to blame: a batch is halved, and a single event uses up a part of
 
 Until the receiver accepts a request, failed channels are only *probed*, with single events at a limited rate. A failed
 probe is blamed on nobody, so an outage leaves the backlog as it was.
+
+If the failing channels are the only ones, no request is ever accepted. So when a probe fails after the `retry` period,
+a *lookahead* tries the channel's next events, one by one. If the receiver accepts one of them, each overtaken event has
+a last attempt. That attempt saves the event if an outage has ended during the lookahead, although the order has then
+changed. Lookaheads are short and rare, so that this seldom happens.
 """
 
 from __future__ import annotations
@@ -19,7 +24,7 @@ from math import ceil, inf
 from msgspec import Struct
 
 from riverbus import limits
-from riverbus.core.pusher.hook_backlog import Channel
+from riverbus.core.pusher.hook_backlog import Channel, Lookahead
 from riverbus.messages.pusher import Webhook
 
 
@@ -50,11 +55,13 @@ class Schedule:
         self.fresh = _ChannelQueue()  # channels whose first event has not failed
         self._failed = _ChannelQueue()
         self._rejected = _ChannelQueue()  # channels whose first event has used a part of its `retry` period
-        self._queues = [self.fresh, self._failed, self._rejected]  # they take turns
+        self._ahead = _ChannelQueue()  # channels in a lookahead
+        self._queues = [self.fresh, self._failed, self._rejected, self._ahead]  # they take turns
         self._active = 0
         self._accepted_at = -inf  # when the last accepted request was posted
         self._failures = 0  # since the last accepted request
-        self._failing_since = inf  # the first of these failures
+        self.failing_since = inf  # the first of these failures, perhaps at an earlier leader
+        self._lookahead_at = -inf  # when the next lookahead may begin, in any channel
 
     @property
     def fill_s(self) -> float:
@@ -63,7 +70,13 @@ class Schedule:
 
     @property
     def is_failing(self) -> bool:
-        return bool(self._failures) or any(queue.heap or queue.active for queue in (self._failed, self._rejected))
+        troubled = self._failed, self._rejected, self._ahead
+        return self.failing_since < inf or any(queue.heap or queue.active for queue in troubled)
+
+    def continue_outage(self, since: float) -> None:
+        """Takes over the outage that an earlier leader has seen, unless the receiver has accepted a request since."""
+        if since > self._accepted_at:
+            self.failing_since = min(self.failing_since, since)
 
     def forget(self, shard: int) -> None:
         for queue in self._queues:
@@ -81,7 +94,7 @@ class Schedule:
         queue = next(queue for queue in self._queues if self._due_at(queue) <= now)
         self._queues.remove(queue)
         self._queues.append(queue)
-        is_probe = self._needs_probe(queue.heap[0][3])
+        is_probe = queue is self._ahead or self._needs_probe(queue.heap[0][3])
         request = Request(now, queue, is_retry=not is_probe and queue is not self.fresh)
         self._active += 1
         queue.active += 1
@@ -98,10 +111,10 @@ class Schedule:
         if not queue.heap or (queue is self._rejected and 2 * queue.active >= self.webhook.concurrency):
             return inf
         due_at, _, _, channel = queue.heap[0]
-        if not self._needs_probe(channel):
+        if queue is self._ahead or not self._needs_probe(channel):
             return due_at
         # An event that has failed alone may be a rejected one, so its probes slow down as the outage continues.
-        backoff_s = (queue.probed_at - self._failing_since) / 10 if channel.pause_s else 0.0
+        backoff_s = (queue.probed_at - self.failing_since) / 10 if channel.pause_s else 0.0
         return max(due_at, queue.probed_at + min(max(backoff_s, limits.HOOK_PROBE_S), limits.HOOK_PROBE_S_MAX))
 
     def _fill(self, request: Request, most: int) -> None:
@@ -116,14 +129,14 @@ class Schedule:
             if request.count >= most or (request.is_retry and self._needs_probe(channel)):
                 return
             numbers = request.numbers.setdefault(channel.shard, [])
-            for number, _, size in channel.rows.first(most - request.count):
+            for number, _, size in channel.rows.first(most - request.count, channel.sending_from):
                 if request.count and request.size + size > limits.HOOK_BODY_BYTES_MAX:
                     break
                 numbers.append(number)
                 channel.sending_until = number
                 request.count += 1
                 request.size += size
-            if channel.rows and not channel.sending_until:  # a channel is empty if all its events were evicted
+            if request.count and channel.rows and not channel.sending_until:  # the request is full
                 return
             request.channels.append(heappop(heap)[3])
 
@@ -135,18 +148,26 @@ class Schedule:
 
     def on_accepted(self, request: Request) -> None:
         self._accepted_at = max(self._accepted_at, request.posted_at)
-        self._failures, self._failing_since = 0, inf
+        self._failures, self.failing_since, self._lookahead_at = 0, inf, -inf
         for channel in request.channels:
-            channel.batch_max = limits.HOOK_BATCH_MAX
+            if channel.lookahead is None:
+                channel.batch_max, channel.overtaken_by = limits.HOOK_BATCH_MAX, 0
+            else:
+                channel.batch_max, channel.overtaken_by, channel.lookaheads = 1, channel.sending_until, 0
 
     def on_failed(self, now: float) -> None:
         self._failures += 1
-        self._failing_since = min(self._failing_since, now)
+        self.failing_since = min(self.failing_since, now)
 
     def retry(self, channel: Channel, request: Request, now: float) -> bool:
         """Queues a channel of a failed request again. Returns False instead if its first event must be given up."""
         is_alone, retry_s = request.count == 1, self.webhook.retry_s
-        if is_alone and now - max(self._failing_since, channel.oldest_at) >= limits.HOOK_OUTAGE_S_MAX:
+        if channel.lookahead is not None:
+            self._continue_lookahead(channel, channel.lookahead, now)
+            return True
+        if is_alone and channel.first_number < channel.overtaken_by:
+            return False
+        if is_alone and now - max(self.failing_since, channel.oldest_at) >= limits.HOOK_OUTAGE_S_MAX:
             request.queue.probed_at = -inf  # further events have probably expired too
             return False
         if request.is_retry:
@@ -155,12 +176,37 @@ class Schedule:
                 channel.rejected_s += channel.pause_s
                 if channel.rejected_s >= retry_s:
                     return False
-                channel.rejected_s += now - request.posted_at
+                if self._accepted_at >= request.posted_at:  # or else an outage may have begun, which must not count
+                    channel.rejected_s += now - request.posted_at
         backoff_s = min(channel.rejected_s, retry_s - channel.rejected_s, limits.HOOK_RETRY_S_MAX)
         channel.pause_s = max(backoff_s, limits.HOOK_RETRY_S) if is_alone else 0.0
         channel.tries += 1
         if is_alone or not request.is_retry:  # the halves of a batch follow at once
             channel.failed_at = request.posted_at
-        channel.sending_until = 0
-        (self._rejected if channel.rejected_s else self._failed).push(now + channel.pause_s, channel)
+        if channel.tries == 1:
+            channel.lookahead_at = now + retry_s
+        if is_alone and not request.is_retry and now >= max(channel.lookahead_at, self._lookahead_at):
+            duration_s = max(limits.HOOK_LOOKAHEAD_S, now - request.posted_at) * 2 ** min(channel.lookaheads, 16)
+            self._continue_lookahead(channel, Lookahead(request.posted_at, now + duration_s), now)
+        else:
+            self._queue_failed(channel, now)
         return True
+
+    def _queue_failed(self, channel: Channel, now: float) -> None:
+        channel.sending_from, channel.sending_until, channel.lookahead = 0, 0, None
+        (self._rejected if channel.rejected_s else self._failed).push(now + channel.pause_s, channel)
+
+    def _continue_lookahead(self, channel: Channel, lookahead: Lookahead, now: float) -> None:
+        """Queues the event behind the one that has just failed, or else returns to the channel's first event."""
+        retry_s, rows = self.webhook.retry_s, channel.rows.first(2, channel.sending_until)
+        can_pass = len(rows) == 2 and now - rows[0][1] >= retry_s  # each event waits for the `retry` period first
+        goes_on = can_pass and now < lookahead.ends_at and self._accepted_at < lookahead.started_at
+        if goes_on or channel.lookahead is not None:
+            pause_s = max(retry_s, limits.HOOK_LOOKAHEAD_PAUSE * (now - lookahead.started_at))
+            channel.lookahead_at, self._lookahead_at = now + pause_s, now + pause_s / 2  # other channels come first
+        if goes_on:
+            channel.sending_from, channel.sending_until, channel.lookahead = rows[1][0], 0, lookahead
+            self._ahead.push(now, channel)
+        else:
+            channel.lookaheads += channel.lookahead is not None
+            self._queue_failed(channel, now)

@@ -1,8 +1,8 @@
 """Dispatches webhook events from the shards that this node leads, and removes finished events from the queue.
 
 Webhook events (`hooks` in the code) wait in a replicated queue in each shard (core/state/hooks.py). hook_sender.py
-posts them to one webhook. A new leader starts with every event that is still in the queue, so a webhook may receive an
-event twice. Both copies have the same sequence number.
+posts them to one webhook, and hook_reports.py records each webhook's progress in the log. A new leader repeats the
+events whose delivery was not recorded yet. Both copies have the same sequence number.
 
 An event that no webhook subscribes to is normally removed immediately. A node that has had no webhooks since it started
 waits for a while first, because an operator may be in the middle of adding the first webhook to each node's
@@ -14,23 +14,24 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Sequence
 from functools import lru_cache, partial
-from itertools import takewhile
+from itertools import filterfalse, takewhile
 from typing import TypeAlias
 
 from msgspec import Struct
 
 from riverbus import limits
 from riverbus._native import GlobIndex
-from riverbus.commands import COUNTS, MEMBERS, OCCUPANCY, Hook, HooksSent
+from riverbus.commands import COUNTS, MEMBERS, OCCUPANCY, Hook
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.model.counters import HOOK_REFUSED
 from riverbus.core.model.glob import Glob, literal
 from riverbus.core.model.status import WebhookStatus
 from riverbus.core.ports.interfaces import Done
-from riverbus.core.ports.queries import EvictedHooks, QueuedHooks
+from riverbus.core.ports.queries import AboutHookQueue, EvictedHooks, HookProgress, HookQueueFacts, QueuedHooks
 from riverbus.core.pusher.debug_log import DebugLog
+from riverbus.core.pusher.hook_reports import HookReports
 from riverbus.core.pusher.hook_sender import STEP_S, HookSender
-from riverbus.core.pusher.ports import Poster, write
+from riverbus.core.pusher.ports import Poster
 from riverbus.core.pusher.redaction import redacted_url
 from riverbus.core.sessions.registry import Registry
 from riverbus.messages import BusError
@@ -49,7 +50,6 @@ EVENTS = (
 )
 _ONLY_BY_NAME = frozenset(END_HOOKS[end] for end in OWN_ENDS)  # each answer has one, so no wildcard brings them
 _POLL_S = 1.0
-_SENT_S = 0.25  # the time between two entries that say which hooks have arrived
 
 _Route: TypeAlias = tuple[HookSender, frozenset[str]]  # a sender, and the names of the events that it wants
 
@@ -62,10 +62,10 @@ class _LedShard(Struct):
     """This node's progress in the queue of a shard that it leads."""
 
     dropped: int  # how many hooks the queue had no room for, as last counted
+    level: int
     seen: int = 0  # the number of the last hook that was offered to the webhooks
-    finished: list[int] = []  # hooks that no webhook needs any more, until the log has removed them
-    skipped: frozenset[int] = frozenset()  # those that were finished when the webhooks last changed
-    is_flushing: bool = False
+    skipped: frozenset[int] = frozenset()  # hooks whose removal was under way when `seen` was last reset
+    has_read_all: bool = False
 
 
 class Hooks:
@@ -78,11 +78,14 @@ class Hooks:
         """Starts with no webhooks. `catch_up` waits until this process knows all apps (`PusherService.catch_up`)."""
         self._catch_up = catch_up
         self.poster: Poster | None = None
+        self.failing: dict[HookSender, None] = {}  # senders add themselves, so that idle webhooks cost no time
         self._debug = debug
         self._backend = registry.backend
         self._registry = registry
         self._counters = registry.counters
         self._senders: list[HookSender] = []
+        self._webhook_ids: set[int] = set()
+        self._reports: dict[int, HookReports] = {}  # by shard
         self._by_prefix = GlobIndex[list[_Route]]()
         self._checked: dict[int, int] = {}  # by shard: this node knows the apps of all hooks up to this number
         self._checking: set[int] = set()
@@ -105,9 +108,10 @@ class Hooks:
             self._senders.append(sender)
             by_prefix[app.prefix].append((sender, _names_of(webhook.events)))
         self._by_prefix = GlobIndex((literal(prefix) + b"*", some) for prefix, some in by_prefix.items())
+        self._webhook_ids = {sender.webhook_id for sender in self._senders}
         if (current := set(self._senders)) != set(before):
-            for shard, led in self._led.items():
-                led.seen, led.skipped = 0, frozenset(led.finished)
+            for shard in self._led:
+                self._rewind(shard)
                 for removed in [sender for sender in before if sender not in current]:
                     removed.forget(shard)
             if self._led:
@@ -115,15 +119,21 @@ class Hooks:
         if self._senders and not self._is_polling:
             self._poll_again()
 
+    def _rewind(self, shard: int) -> None:
+        """Makes the next polls read the shard's queue from its start."""
+        led = self._led[shard]
+        led.seen, led.skipped, led.has_read_all = 0, frozenset(self._reports[shard].removed), False
+
     def status(self) -> dict[str, WebhookStatus]:
         """Returns the status of each app that has webhooks."""
-        by_app, now, statuses = defaultdict[str, list[HookSender]](list), self._backend.time(), {}
+        by_app, statuses = defaultdict[str, list[HookSender]](list), {}
         for sender in self._senders:
             by_app[sender.app.id].append(sender)
         for app_id, senders in by_app.items():
-            oldest_at, url = min((min(now, sender.oldest_at()), sender.webhook.url) for sender in senders)
+            slowest = min(senders, key=lambda sender: (sender.oldest_at(), sender.webhook.url))
+            url = redacted_url(slowest.webhook.url)
             failures = tuple(filter(None, map(HookSender.failures, senders)))
-            statuses[app_id] = WebhookStatus(round((now - oldest_at) * 1000), redacted_url(url), failures)
+            statuses[app_id] = WebhookStatus(slowest.oldest_ms(), url, failures, slowest.waiting())
         return statuses
 
     def watch_unwanted(self) -> None:
@@ -154,6 +164,10 @@ class Hooks:
     def _poll_again(self) -> None:
         self._is_polling = True
         self.poll()
+        self.failing = {sender: None for sender in self.failing if sender.has_outage}
+        for shard, led in self._led.items():
+            if led.has_read_all:
+                self._report_outages(shard)
         self._backend.schedule(self._backend.time() + _POLL_S, self._poll_again)
 
     def _poll_soon(self) -> None:
@@ -172,18 +186,24 @@ class Hooks:
         lacks_poster = self._senders and self.poster is None
         if not self._is_polling or lacks_poster or self._is_step_due:
             return
-        for shard in self._backend.view.shards:
-            if self._backend.leads(shard):
-                self._poll_shard(shard)
-            elif self._led.pop(shard, None) is not None:  # another node posts its hooks now
-                for sender in self._senders:
-                    sender.forget(shard)
+        self.forget_lost_shards()
+        for shard in filter(self._backend.leads, self._backend.view.shards):
+            self._poll_shard(shard)
+
+    def forget_lost_shards(self) -> None:
+        """Stops posting the hooks of the shards that another node leads now."""
+        for shard in list(filterfalse(self._backend.leads, self._led)):
+            del self._led[shard]
+            for sender in self._senders:
+                sender.forget(shard)
 
     def _poll_shard(self, shard: int) -> None:
         led = self._led.get(shard)
         hooks, dropped = self._backend.query(shard, QueuedHooks(0 if led is None else led.seen))
         if led is None:
-            led = self._led[shard] = _LedShard(dropped)
+            led = self._led[shard] = _LedShard(dropped, self._backend.query(shard, AboutHookQueue()).level)
+            self._reports.setdefault(shard, HookReports(self._backend, shard))
+            self._rewind(shard)
         if dropped > led.dropped:
             self._on_evicted(shard, dropped - led.dropped)
         led.dropped = dropped
@@ -195,21 +215,54 @@ class Hooks:
             self._check(shard, hooks[-1][0])
         elif len(hooks) >= limits.TABLE_ROWS_PER_STEP:
             self._poll_soon()
+        else:
+            led.has_read_all = True
 
     def _offer(self, shard: int, hooks: Sequence[tuple[int, Hook]]) -> None:
-        """Adds hooks to the backlogs of the webhooks that want them."""
-        wanted = defaultdict[HookSender, list[int]](list)
-        for number, (name, channel, _) in hooks:
-            for routes in self._by_prefix.matching(channel):
-                for sender, names in routes:
-                    webhook = sender.webhook
-                    if name in names and (webhook.channels == "*" or is_for(sender.app, webhook, channel)):
-                        wanted[sender].append(number)
-        added = {number for sender, numbers in wanted.items() for number in sender.add(shard, numbers)}
-        if others := [row for row in hooks if row[0] not in added]:
-            self.on_finished(shard, others)
-        for sender in wanted:
+        """Adds hooks to the backlogs of the webhooks that still need them, and reports what others have finished."""
+        queue, now = self._backend.query(shard, AboutHookQueue()), self._backend.time()
+        logged = self._backend.query(shard, HookProgress([number for number, _ in hooks]))
+        added, needed = defaultdict[HookSender, list[tuple[int, float]]](list), set()
+        unreported = defaultdict[HookSender, list[tuple[int, Hook]]](list)
+        for number, hook in hooks:
+            progress, queued_at = logged.get(number, {}), now - _age_s(hook, queue)
+            for sender in self._wanting(hook):
+                if sender.is_new(shard, number) and not self._has_finished(sender, progress):
+                    added[sender].append((number, queued_at))
+                    needed.add(number)
+                elif sender.has(shard, number, hook.channel):
+                    needed.add(number)
+                elif not progress.get(sender.webhook_id):
+                    unreported[sender].append((number, hook))
+        for sender, rows in added.items():
+            sender.add(shard, rows, queue.outages.get(sender.webhook_id))
+        for sender, some in unreported.items():
+            self.on_finished(shard, [row for row in some if row[0] in needed], sender)
+        for number, _ in hooks:
+            if number not in needed:
+                self._reports[shard].remove(number)
+        for sender in added:
             sender.send_soon()
+
+    def _wanting(self, hook: Hook) -> list[HookSender]:
+        """Returns the senders whose filters match a hook."""
+        return [
+            sender
+            for routes in self._by_prefix.matching(hook.channel)
+            for sender, names in routes
+            if hook.name in names
+            if sender.webhook.channels == "*" or is_for(sender.app, sender.webhook, hook.channel)
+        ]
+
+    def _has_finished(self, sender: HookSender, progress: dict[int, bool]) -> bool:
+        """Returns whether a hook's progress in the log makes its delivery to this webhook unnecessary.
+
+        A webhook whose URL was edited has a new ID. It takes over from the webhooks that no longer exist, so it skips
+        the hook if all of those had finished with it.
+        """
+        if sender.webhook_id in progress:
+            return progress[sender.webhook_id]
+        return {progress[webhook] for webhook in progress.keys() - self._webhook_ids} == {True}
 
     def _on_evicted(self, shard: int, count: int) -> None:
         """Counts the hooks for which the shard's queue had no room, and removes them from the backlogs."""
@@ -239,43 +292,38 @@ class Hooks:
             self._checking.add(shard)
             self._catch_up(on_caught_up)
 
-    # --- what need not be posted any more -----------------------------------------------------------------------------
+    # --- what the log must know ---------------------------------------------------------------------------------------
 
-    def on_finished(self, shard: int, events: Sequence[tuple[int, Hook]], sender: HookSender | None = None) -> None:
-        """Removes the hooks that a sender has delivered or abandoned from the log, unless another sender has them."""
-        if (led := self._led.get(shard)) is not None:
-            led.finished += [
-                number for number, hook in events if not self._holders(shard, number, hook.channel, sender)
-            ]
-            self._flush_later(shard, led, _SENT_S)
+    def on_finished(self, shard: int, events: Sequence[tuple[int, Hook]], sender: HookSender) -> None:
+        """Reports the hooks that a sender has delivered or given up, and removes those that no other sender needs."""
+        seen, reports = self._led[shard].seen if shard in self._led else 0, self._reports[shard]
+        for number, hook in events:
+            if number <= seen and not self._holders(shard, number, hook.channel, sender):
+                reports.remove(number)
+            else:
+                wanting = {other.webhook_id: False for other in self._wanting(hook)}
+                reports.add_progress(number, wanting | {sender.webhook_id: True})
 
     def _holders(self, shard: int, number: int, channel: bytes, excluded: HookSender | None = None) -> list[HookSender]:
         """Returns the senders whose backlogs have a hook."""
-        holders = []
-        for routes in self._by_prefix.matching(channel):
-            for sender, _ in routes:
-                if sender is not excluded and shard in sender.backlogs and sender.backlogs[shard].has(number, channel):
-                    holders.append(sender)
-        return holders
+        senders = [sender for routes in self._by_prefix.matching(channel) for sender, _ in routes]
+        return [sender for sender in senders if sender is not excluded and sender.has(shard, number, channel)]
 
-    def _flush_later(self, shard: int, led: _LedShard, pause_s: float) -> None:
-        if led.finished and not led.is_flushing:
-            led.is_flushing = True
-            self._backend.schedule(self._backend.time() + pause_s, partial(self._flush, shard, led))
+    def _report_outages(self, shard: int) -> None:
+        """Updates the log if an outage has ended, or has lasted another HOOK_OUTAGE_REPORT_S."""
+        queue, led = self._backend.query(shard, AboutHookQueue()), self._led[shard]
+        if queue.level != led.level:  # the log can now store the progress that only the senders know
+            led.level = queue.level
+            self._rewind(shard)
+        outages = {sender.webhook_id: ms for sender in self.failing if (ms := sender.outage_ms(shard))}
+        changes = [abs(ms - queue.outages.get(webhook, 0)) for webhook, ms in outages.items()]
+        if queue.outages.keys() - outages.keys() or max(changes, default=0) >= 1000 * limits.HOOK_OUTAGE_REPORT_S:
+            self._reports[shard].set_outages(outages)
 
-    def _flush(self, shard: int, led: _LedShard) -> None:
-        """Submits the removal of some finished hooks from a shard's queue."""
-        numbers = tuple(led.finished[: limits.TABLE_ROWS_PER_STEP])
 
-        def on_flushed(error: BusError | None) -> None:
-            if error is None:
-                del led.finished[: len(numbers)]
-            led.is_flushing = False
-            is_behind = error is None and len(led.finished) >= limits.TABLE_ROWS_PER_STEP
-            self._flush_later(shard, led, STEP_S if is_behind else _SENT_S)
-
-        if self._led.get(shard) is led:
-            write(self._backend, shard, HooksSent(numbers), on_flushed)
+def _age_s(hook: Hook, queue: HookQueueFacts) -> float:
+    queued_ms = hook.queued_ms or queue.first_report_ms or queue.now_ms
+    return max(0, queue.now_ms - queued_ms) / 1000
 
 
 # --- which webhooks want an event -------------------------------------------------------------------------------------

@@ -9,14 +9,15 @@ from itertools import islice
 import msgspec
 
 from riverbus import limits
-from riverbus.commands import Hook, HooksSeen
+from riverbus.commands import Hook, HooksProgress, HooksSeen
 from riverbus.core.model.levels import APP_SHARES, HOOK_TAGS, LEVEL, NEWEST_HOOKS
-from riverbus.core.model.ordered import SortedKeys
+from riverbus.core.model.ordered import OrderedTable, SortedKeys
 from riverbus.core.model.presence import MemberChange
 from riverbus.core.model.runs import runs_of
 from riverbus.core.model.shares import EvictionOrder, owner_of
 
 HOOK_COST = 300  # the memory of a hook without its texts: here, and in the leader's index for one webhook
+PROGRESS_COST = 60  # the memory of a hook's row in `progress`, for each webhook in the row
 CLIENT_HOOKS = frozenset({"client_event", "cache_miss"})  # the hooks of `HooksSeen`
 SHRINK_BYTES = 32 * limits.KIB  # a queue above its budget loses so much with each write
 _EVICTED_MAX = 16_384  # the leader reads these after each write. If it misses one, it skips that event when it is due
@@ -35,20 +36,30 @@ class HookQueue:
     the backup again. From level HOOK_TAGS on, `more` therefore begins with the tag of the entry that queued the hook
     (`EntryScratch.tag`). The shard, the number and the tag form the ID that the webhook receives.
 
+    A hook stays until the last webhook has finished with it. From level HOOK_PROGRESS on, the queue also stores which
+    webhooks have already finished, and `more` has the time of queuing, so that a new leader continues the deliveries.
+
     Below level APP_SHARES, the oldest of all apps go. Below NEWEST_HOOKS, a half full queue refuses new client hooks.
     """
 
     def __init__(self) -> None:
         self.waiting = SortedKeys(tuple[int, Hook])  # each with its number, which only rises
         self.next_number = 1
-        self.memory = 0
         self.dropped = 0
         self.sequences: dict[int, int] = {}  # the last `HooksSeen` number of each boot id, the latest last
+        self.progress = OrderedTable(int, dict[int, bool])  # by hook (`HooksProgress.partly_finished`)
+        self.outages: dict[int, int] = {}  # `HooksProgress.outages`
+        self.first_report_ms: int | None = None  # the hooks that have no time of their own count as queued then
+        self._progress_memory = 0
         self._by_app = EvictionOrder()
         self._client_hooks = EvictionOrder()
         self._evicted = deque[tuple[int, bytes]](maxlen=_EVICTED_MAX)  # like `dropped`, these are in no snapshot
 
-    def add_seen(self, command: HooksSeen, level: int, budget: int, tag: bytes = b"") -> int:
+    @property
+    def memory(self) -> int:
+        return self._by_app.memory + self._progress_memory
+
+    def add_seen(self, command: HooksSeen, level: int, budget: int, label: bytes = b"") -> int:
         """Queues the hooks that a node reports, unless the report is a repeat. Returns how many were queued."""
         last = self.sequences.pop(command.origin, 0)
         self.sequences[command.origin] = max(last, command.sequence)
@@ -60,22 +71,22 @@ class HookQueue:
             self.dropped += len(command.hooks)
             return 0
         bytes_max = self._bytes_max(budget)
-        self._append(command.hooks, level, tag)
+        self._append(command.hooks, level, label)
         client_hooks = self._client_hooks
         while level >= NEWEST_HOOKS and _is_above_half(client_hooks.count, client_hooks.memory):
             self._evict(client_hooks.oldest_of_largest() if level >= APP_SHARES else client_hooks.oldest())
         self._trim(bytes_max, level)
         return len(command.hooks)
 
-    def add(self, hooks: Iterable[Hook], budget: int, level: int = LEVEL, tag: bytes = b"") -> None:
+    def add(self, hooks: Iterable[Hook], budget: int, level: int = LEVEL, label: bytes = b"") -> None:
         """Queues hooks, and evicts old ones beyond the budget."""
         bytes_max = self._bytes_max(budget)
-        self._append(hooks, level, tag)
+        self._append(hooks, level, label)
         self._trim(bytes_max, level)
 
-    def _append(self, hooks: Iterable[Hook], level: int, tag: bytes) -> None:
+    def _append(self, hooks: Iterable[Hook], level: int, label: bytes) -> None:
         if level >= HOOK_TAGS:
-            hooks = [Hook(name, channel, tag + more) for name, channel, more in hooks]
+            hooks = [Hook(name, channel, label + more) for name, channel, more in hooks]
         if rows := list(enumerate(hooks, self.next_number)):
             self._put(rows)
             self.next_number = rows[-1][0] + 1
@@ -85,13 +96,14 @@ class HookQueue:
             self.waiting.put(row, row[0])
         for order, app, run, size in self._index_changes(rows):
             order.add(app, run, size)
-        self.memory = self._by_app.memory
 
     def _pop(self, runs: Iterable[range]) -> list[tuple[int, Hook]]:
         rows = [row for run in runs for row in self.waiting.pop_numbers(run)]
         for order, app, run, size in self._index_changes(rows):
             order.remove(app, run, size)
-        self.memory = self._by_app.memory
+        for number, progress in self.progress_of([number for number, _ in rows]).items():
+            self.progress.remove(number)
+            self._progress_memory -= PROGRESS_COST * len(progress)
         return rows
 
     def _index_changes(self, rows: Sequence[tuple[int, Hook]]) -> list[tuple[EvictionOrder, str, range, int]]:
@@ -129,6 +141,36 @@ class HookQueue:
         """Removes the hooks with these numbers. Returns how many of them were there."""
         return len(self._pop(runs_of(sorted({number for number in numbers if number < self.next_number}))))
 
+    def record_progress(self, command: HooksProgress, now_ms: int) -> int:
+        """Applies a leader's report. Returns how many hooks it has removed."""
+        if self.first_report_ms is None:
+            self.first_report_ms = now_ms
+        if command.outages is not None:
+            self.outages = command.outages
+        self.add_progress(command.partly_finished)
+        return self.remove(command.removed)
+
+    def add_progress(self, rows: Iterable[tuple[int, dict[int, bool]]]) -> None:
+        """Merges rows into `progress`. Those of hooks that are no longer in the queue are ignored."""
+        for number, reported in rows:
+            if not self._has(number):
+                continue
+            known = self.progress.find(number) or {}
+            merged = known | {
+                webhook: has_finished for webhook, has_finished in reported.items() if not known.get(webhook)
+            }
+            self.progress.put(number, merged, number)
+            self._progress_memory += PROGRESS_COST * (len(merged) - len(known))
+
+    def _has(self, number: int) -> bool:
+        return number < self.next_number and self.waiting.count_up_to(number) > self.waiting.count_up_to(number - 1)
+
+    def progress_of(self, numbers: Iterable[int]) -> dict[int, dict[int, bool]]:
+        """Returns the rows that `progress` has for these hooks."""
+        if not self.progress:
+            return {}
+        return {number: row for number in numbers if (row := self.progress.find(number)) is not None}
+
     def find(self, numbers: Sequence[int]) -> list[tuple[int, Hook]]:
         """Returns those of the hooks with these ascending numbers that are waiting."""
         return [row for run in runs_of(numbers) for row in self.waiting.with_numbers(run)]
@@ -153,9 +195,10 @@ class HookQueue:
         assert list(waiting) == sorted(waiting)
         assert all(number < self.next_number for number in waiting)
         sizes = {number: HOOK_COST + len(hook.channel) + len(hook.more) for number, hook in waiting.items()}
-        assert self.memory == sum(sizes.values())
+        assert self.progress.keys() <= waiting.keys()
+        assert self._progress_memory == PROGRESS_COST * sum(map(len, self.progress.values()))
         assert len(waiting) == len(self.waiting)
-        assert (self._by_app.count, self._by_app.memory) == (len(waiting), self.memory)
+        assert (self._by_app.count, self._by_app.memory) == (len(waiting), sum(sizes.values()))
         client_hooks = [number for number, hook in waiting.items() if hook.name in CLIENT_HOOKS]
         assert self._client_hooks.count == len(client_hooks)
         assert not client_hooks or self._client_hooks.oldest() == client_hooks[0]

@@ -37,5 +37,6 @@ ROWS_OF: dict[type, Callable[[Any], int]] = {
     commands.CountSubscribers: lambda it: len(it.counts),
     commands.HooksSeen: lambda it: len(it.hooks),
     commands.HooksSent: lambda it: len(it.numbers),
+    commands.HooksProgress: lambda it: it.rows,
 }
 ON_TABLES = frozenset(ROWS_OF)

@@ -139,21 +139,21 @@ def update_presence(space: Keyspace, command: commands.PresenceUpdate) -> Reply:
     changes = tables.presence.change(command, space.level, tables.presence_budget)
     hooks = member_hooks(changes)
     space.work += len(hooks)
-    tables.hooks.add(hooks, tables.hooks_budget, space.level, space.entry.tag)
+    tables.hooks.add(hooks, tables.hooks_budget, space.level, space.hook_label)
     return _charged(space, changes)
 
 
 def queue_hooks(space: Keyspace, command: commands.QueueHooks) -> Reply:
     tables = space.tables
     space.work += len(command.hooks)
-    tables.hooks.add(command.hooks, tables.hooks_budget, space.level, space.entry.tag)
+    tables.hooks.add(command.hooks, tables.hooks_budget, space.level, space.hook_label)
     return _charged(space, len(tables.hooks.waiting))
 
 
 def see_hooks(space: Keyspace, command: commands.HooksSeen) -> Reply:
     tables = space.tables
     space.work += len(command.hooks)
-    return _charged(space, tables.hooks.add_seen(command, space.level, tables.hooks_budget, space.entry.tag))
+    return _charged(space, tables.hooks.add_seen(command, space.level, tables.hooks_budget, space.hook_label))
 
 
 def count_subscribers(space: Keyspace, command: commands.CountSubscribers) -> Reply:
@@ -161,13 +161,18 @@ def count_subscribers(space: Keyspace, command: commands.CountSubscribers) -> Re
     space.work += 2 * len(command.counts)
     new = tables.presence.recount(command)
     hooks = [commands.Hook("subscription_count", channel, count_of(count)) for channel, count in new]
-    tables.hooks.add(hooks, tables.hooks_budget, space.level, space.entry.tag)
+    tables.hooks.add(hooks, tables.hooks_budget, space.level, space.hook_label)
     return _charged(space, len(new))
 
 
 def hooks_sent(space: Keyspace, command: commands.HooksSent) -> Reply:
     space.work += 2 * len(command.numbers)
     return _charged(space, space.tables.hooks.remove(command.numbers))
+
+
+def record_hook_progress(space: Keyspace, command: commands.HooksProgress) -> Reply:
+    space.work += 2 * command.rows
+    return _charged(space, space.tables.hooks.record_progress(command, space.steady_ms))
 
 
 def dismiss(space: Keyspace, command: commands.Dismiss) -> Reply:

@@ -22,7 +22,7 @@ from collections.abc import Callable, Collection
 from zlib import crc32
 
 from riverbus.commands import APART_PREFIX, OTHERS, Hook, split_name
-from riverbus.core.model.levels import NAMED_DELETIONS
+from riverbus.core.model.levels import HOOK_PROGRESS, NAMED_DELETIONS
 from riverbus.core.model.reserves import stream_ceiling
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.store import Store
@@ -223,8 +223,13 @@ class Keyspace(BaseKeyspace):
                 return False
         return True
 
+    @property
+    def hook_label(self) -> bytes:
+        """What precedes `more` in the webhook events that the current entry queues."""
+        return b"%b@%d" % (self.entry.tag, self.steady_ms) if self.level >= HOOK_PROGRESS else self.entry.tag
+
     def queue_hook(self, hook: Hook) -> None:
-        self.tables.hooks.add([hook], self.tables.hooks_budget, self.level, self.entry.tag)
+        self.tables.hooks.add([hook], self.tables.hooks_budget, self.level, self.hook_label)
         self.tables.recount()
 
     def _file_on_disk(self, key: StreamKey, is_there: bool) -> None:

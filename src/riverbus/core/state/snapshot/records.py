@@ -4,7 +4,7 @@ The records appear in this order, where `?` means optional, `*` zero or more, an
 
     KEYSPACE, PUBLISH_KEYS*, SEQUENCES*, DORMANT*, CURSORS*, LAPSED*, USERS*, CLUSTER?, SETTINGS?, ERASED?,
     FLUSHES?, PRESENCE*, HOOKS*, COUNTED*, SEEN?, WEB_OFFSETS*, DELETIONS*, REVOCATIONS*, APPS*, SCRIPT_FLUSHES?,
-    SCRIPT*, LIBRARY*, EXPIRY_HOLDS?, CLOCK?, RECEIPT*, KEPT_KEYS*,
+    SCRIPT*, LIBRARY*, EXPIRY_HOLDS?, CLOCK?, RECEIPT*, KEPT_KEYS*, HOOK_OUTAGES?, HOOK_PROGRESS*,
     then for each key: STRING | COLLECTION, ELEMENTS+ | STREAM, (GROUP, CONSUMERS*, PENDING*)*, PRODUCER*, HTTP_TABLE*
 
 Each record is the msgpack array of one of the structs below. The exception is PENDING, which stores the raw columns of
@@ -80,6 +80,7 @@ SCRIPT_FLUSHES, SCRIPT, LIBRARY = 120, 121, 123
 APPS, REVOCATIONS = 126, 127
 HTTP_TABLE, DORMANT = 63, 64
 PRESENCE, HOOKS = 28, 29
+HOOK_OUTAGES, HOOK_PROGRESS = 81, 82
 LAPSED = 47
 EXPIRY_HOLDS, CLOCK, KEPT_KEYS = 78, 79, 80
 RECEIPT = 103
@@ -87,11 +88,11 @@ COUNTED, SEEN, WEB_OFFSETS = range(40, 43)  # older releases lack these: they oc
 _OF_KEYSPACE = (KEYSPACE, ERASED, EXPIRY_HOLDS, CLOCK, FLUSHES, DELETIONS)
 _OF_KEYS = (STRING, COLLECTION, ELEMENTS, STREAM, GROUP, CONSUMERS, PENDING, PRODUCER, HTTP_TABLE)
 _OF_PUBLISHERS = (PUBLISH_KEYS, KEPT_KEYS, SEQUENCES, DORMANT, RECEIPT)
-_OF_SUBSCRIBERS = (CURSORS, LAPSED, PRESENCE, COUNTED, HOOKS, SEEN, WEB_OFFSETS)
+_OF_SUBSCRIBERS = (CURSORS, LAPSED, PRESENCE, COUNTED, HOOKS, HOOK_OUTAGES, HOOK_PROGRESS, SEEN, WEB_OFFSETS)
 _OF_CLUSTER = (USERS, REVOCATIONS, APPS, SETTINGS, CLUSTER)
 _OF_CODE = (SCRIPT_FLUSHES, SCRIPT, LIBRARY)
 RECORDS = _OF_KEYS + _OF_KEYSPACE + _OF_PUBLISHERS + _OF_SUBSCRIBERS + _OF_CLUSTER + _OF_CODE
-TABLE_ROWS = (HOOKS, WEB_OFFSETS, REVOCATIONS, APPS)  # these have ROWS_PER_RECORD
+TABLE_ROWS = (HOOKS, HOOK_PROGRESS, WEB_OFFSETS, REVOCATIONS, APPS)  # these have ROWS_PER_RECORD
 ITEMS_PER_RECORD = 512
 CURSORS_PER_RECORD = 16  # each may have some hundred KiB of exact offsets
 MEMBERS_PER_RECORD = 32  # each is put into several trees when it is read
@@ -247,6 +248,8 @@ def keyspace_records(space: Keyspace) -> Iterator[Record]:
         CLOCK: [_encode((space.store.clock, space.store.restore_gaps.jumps))] if space.store.clock.taken else [],
         RECEIPT: map(_encode, list(tables.receipts.values())),
         KEPT_KEYS: map(_encode, tables.kept_keys.frozen()),
+        HOOK_OUTAGES: [] if hooks.first_report_ms is None else [_encode((hooks.first_report_ms, hooks.outages))],
+        HOOK_PROGRESS: map(_encode, _row_parts(hooks.progress.frozen().items())),
     }
     return ((kind, payload) for kind, of_kind in payloads.items() for payload in of_kind)
 
@@ -437,6 +440,10 @@ class KeyspaceRestore:
             tables.presence.restore_counted(decode(payload, type=tuple[tuple[bytes, int], ...]))
         elif kind == HOOKS:
             tables.hooks.restore(*decode(payload, type=_Hooks))
+        elif kind == HOOK_OUTAGES:
+            tables.hooks.first_report_ms, tables.hooks.outages = decode(payload, type=tuple[int, dict[int, Count]])
+        elif kind == HOOK_PROGRESS:
+            tables.hooks.add_progress(decode(payload, type=list[tuple[Count, dict[int, bool]]]))
         elif kind == SEEN:
             tables.hooks.sequences.update(decode(payload, type=tuple[tuple[int, int], ...]))
         else:
