@@ -27,6 +27,7 @@ from urllib.parse import quote, urlencode, urlsplit
 import msgspec
 
 import riverbus
+from riverbus.certificates import client_context
 from riverbus.client.stream_json import json_of
 from riverbus.client.streams import PREFIX
 from riverbus.client.web_events import checked_data
@@ -316,7 +317,7 @@ def _send(method: str, url: str, target: str, tls: SSLContext | None) -> tuple[i
     if parts.scheme not in ("http", "https") or not parts.hostname:
         raise ValueError("url must begin with http:// or https:// and a host, as in http://127.0.0.1:6001")
     if parts.scheme == "https":
-        connection: HTTPConnection = HTTPSConnection(parts.netloc, timeout=_ANSWER_S, context=tls)
+        connection: HTTPConnection = HTTPSConnection(parts.netloc, timeout=_ANSWER_S, context=tls or client_context())
     else:
         connection = HTTPConnection(parts.netloc, timeout=_ANSWER_S)
     try:

@@ -5,7 +5,9 @@ import { copyButton } from './copy.js'
 import { h } from './dom.js'
 import { bytes, processName, time } from './figures.js'
 import { payload } from './message.js'
+import { name } from './names.js'
 import { link } from './page.js'
+import { readable } from './text.js'
 
 /** The log's filters, each with the kinds of records that it shows. */
 export const KINDS = {
@@ -21,6 +23,7 @@ export const KINDS = {
 const LABELS = { refusal: 'refused', signin: 'sign-in' }
 const BODIES = { data: 'Data', user_info: 'User info', events: 'Events sent', body: 'Response' }
 const PREVIEW = 240
+const ESCAPE_MAX = 12 // the length of an emoji as JSON escapes
 
 export const asText = (value) => (typeof value === 'string' ? value : JSON.stringify(value))
 
@@ -29,7 +32,7 @@ export function recordRow(row, id, draw) {
   const { kind, what, details } = record
   const isBad = kind === 'refusal' || (kind === 'webhook' && what !== 'taken')
   const shown = details.data ?? details.user_info ?? details.body
-  row.preview ??= shown === undefined || shown === null ? '' : asText(shown).slice(0, PREVIEW)
+  row.preview ??= shown === undefined || shown === null ? '' : readable(asText(shown).slice(0, ESCAPE_MAX * PREVIEW)).slice(0, PREVIEW)
   return h('details', { key: row.key, class: `record ${kind} ${isBad ? 'failed' : record.advice ? 'doubtful' : ''}`, open: row.isOpen,
     ontoggle: ({ target }) => { if (row.isOpen !== target.open) { row.isOpen = target.open; draw() } } },
   h('summary', { class: 'row' },
@@ -44,7 +47,7 @@ export function recordRow(row, id, draw) {
 }
 
 function opened({ process, socket_id: socket, user, member, channel, stream, details }, id) {
-  const only = (name, value) => value && h('a', { href: appLink(id, { [name]: value }), title: 'Show only these records' }, value)
+  const only = (subject, value) => value && h('a', { href: appLink(id, { [subject]: value }), title: 'Show only these records' }, name(value))
   const facts = {
     Socket: only('socket_id', socket),
     User: only('user', user),
