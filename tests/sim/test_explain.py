@@ -106,9 +106,7 @@ def explained(story: Story, node: SimNode, id_: MessageId) -> Timeline:
 
 def judge_following(story: Story, node: SimNode, messages: Sequence[tuple[MessageId, bytes]], party: Party) -> None:
     """`--missing`: what it got and what not, in the right numbers."""
-    found = Answers(asked(story, node, subscriber=party.name))
-    counts = counts_of(asked(story, node, cuts=",".join(map(str, found.cuts))))
-    following = found.joined("news", party.name, counts)
+    following = followed(story, party.name, node)
     spans = [(id_of(each.first), id_of(each.last), each) for each in following.portions]
     assert sum(each.count for *_, each in spans) == len(messages)
     for id_, payload in messages:
@@ -308,6 +306,34 @@ def test_the_summary_does_not_speak_for_a_node_that_is_down(story: Story) -> Non
     timeline = explained(story, story.world.nodes[0], messages[0][0])
     assert timeline.summary == "delivered to 0 subscribers, and perhaps to more at node 3"
     assert not timeline.is_settled
+
+
+def followed(story, name, node=None):
+    node = node or story.world.nodes[0]
+    found = Answers(asked(story, node, subscriber=name))
+    return found.joined("news", name, counts_of(asked(story, node, cuts=",".join(map(str, found.cuts)))))
+
+
+def test_a_subscriber_of_a_silent_node_is_not_said_to_be_absent(story):
+    for line in ("ann @1", "wait 0.5", "ann: PUBLISH news hello", "wait 0.5", "crash 3", "wait 1"):
+        story.carry_out(line)
+    assert followed(story, "bob").summary == "nothing is known about bob, but it may be at node 3"
+
+
+def test_messages_that_the_history_has_dropped_are_not_said_to_be_waiting(story):
+    messages, clock = story.world.observer.watched.setdefault(CHANNEL, []), story.world.clock
+    slow = Party(story, "slow", 1)
+    story.carry_out("wait 0.5")
+    story.world.nodes[0].engine.registry.connections.subscriber_bytes_max = 0
+    slow.connection.session.on_blocked()
+    story.carry_out("ann @1")
+    for _ in range(KEPT + 50):
+        story.carry_out("ann: PUBLISH news hello")
+    clock.run_until(clock.now + 0.5)
+    portions = followed(story, "slow").portions
+    assert [(each.what, each.count) for each in portions] == [(answers.GAP, 50), (answers.WAITING, KEPT)]
+    outcomes = [explained(story, story.world.nodes[0], id_).missed[0].what for id_, _ in messages[49:51]]
+    assert outcomes == [answers.GAP, answers.WAITING]
 
 
 def test_a_node_that_is_behind_is_not_said_to_have_forgotten(story: Story) -> None:

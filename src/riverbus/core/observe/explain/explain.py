@@ -12,7 +12,7 @@ A node's answer includes the answers of its gateways (at_gateway.py). joining.py
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -28,6 +28,7 @@ from riverbus.commands import (
     XAdd,
     keys_of,
 )
+from riverbus.core.delivery.catch_up import KINDS
 from riverbus.core.delivery.reports import Given, as_given, ask_gateways, name_of_text, text_of
 from riverbus.core.journal.journal import EntryPage, RunOf, ms_of
 from riverbus.core.local.state import machine_of
@@ -51,7 +52,7 @@ from riverbus.core.observe.explain.outcomes import Standing, Subscriptions
 from riverbus.core.state.entries import ENTRY, decode_entry
 from riverbus.core.state.long_transactions import opened
 from riverbus.limits import EXPLAINED_MAX
-from riverbus.messages import ID_MAX, Kind, MessageId
+from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId
 
 if TYPE_CHECKING:
     from riverbus.core.consensus.clocks import Clocks
@@ -117,6 +118,10 @@ class Explain(LocalJournalReader):
         elif run is None and id_ <= machine.last_id(log) and (found := _in_log(self._log, shard, channel, id_)):
             trip.entry = SeenEntry(shard, *found, id_.ms, id_.ms, is_older=True)
         add_to_trip(trip, (yield from self._ask(asked)))
+        if not is_kept and answers.WAITING in trip.delivered:
+            trip.delivered[answers.GAP] = trip.delivered.get(answers.GAP, 0) + trip.delivered.pop(answers.WAITING)
+            for missed in trip.missed:
+                missed.what = answers.GAP if missed.what == answers.WAITING else missed.what
         return trip
 
     def _entry(self, shard: int, page: EntryPage, run: RunOf) -> SeenEntry:
@@ -187,12 +192,14 @@ class Explain(LocalJournalReader):
         """Returns the channel's messages as ranges that had one outcome for the subscriber."""
         replayed = self._journal.replayed.get(self._backend.shard_of(channel), 0)
         portions: list[Portion] = []
+        read = partial(self._backend.history.read_after, channel, ID_MIN, 1, KINDS["bus"])
+        dropped_until = (yield from fetching(self._registry.reads.volume, read)).gap_until or ID_MIN
         for run, entry in (yield from subscriptions.runs()):
             yield subscriptions.take_cost()
             found = [
                 it for here in subscriptions.outcomes(run, entry.moment) for it in elsewhere.best(*here, entry.number)
             ]
-            for first, last, what in found:
+            for first, last, what in _with_gaps(found, dropped_until):
                 if what in answers.AWAY and (entry.number <= replayed or self._ended_since(entry.moment)):
                     what = answers.UNKNOWN
                 count = last.seq - first.seq + 1
@@ -218,6 +225,19 @@ class Explain(LocalJournalReader):
             for each in gateways.ended
             if each.since - 0.001 <= at <= each.until and each.origin not in gateways.linked
         }
+
+
+def _with_gaps(
+    outcomes: Iterable[tuple[MessageId, MessageId, str]], dropped_until: MessageId
+) -> Iterator[tuple[MessageId, MessageId, str]]:
+    """Turns the messages that a subscriber has yet to read into a gap, as far as the history has dropped them."""
+    for first, last, what in outcomes:
+        if what != answers.WAITING or dropped_until < first:
+            yield first, last, what
+        else:
+            yield first, min(last, dropped_until), answers.GAP
+            if dropped_until < last:
+                yield dropped_until.next(), last, what
 
 
 def _in_log(log: Log, shard: int, channel: bytes, id_: MessageId) -> tuple[int, int] | None:

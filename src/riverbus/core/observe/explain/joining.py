@@ -162,7 +162,7 @@ def text_of(missed: Missed, first_ms: int) -> str:
         case answers.LEFT_BEHIND:
             return f"read slowly, and had not come so far when it left {after} later{ended}"
         case answers.GAP:
-            return "read slowly: the history had dropped the message when it came so far. It was notified of the gap"
+            return "read slowly: the history dropped the message first. It is notified of the gap, or disconnected"
         case answers.REFUSED:
             return f"was not allowed to subscribe: {missed.why}"
         case answers.NOT_YET:
@@ -216,9 +216,9 @@ TEXTS = {
     answers.LATER: "delivered later, from the history: it read slowly, or had been away",
     answers.UNDER_WAY: "on the way: the client's machine has not confirmed them yet",
     answers.WAITING: "waiting in the history: it reads slowly",
-    answers.CUT_OFF: "lost with the connection: the client's machine had not confirmed them when it ended",
-    answers.LEFT_BEHIND: "not read before it left: it read slowly",
-    answers.GAP: "dropped from the history before it had read so far: it was notified of the gap",
+    answers.CUT_OFF: "perhaps lost with the connection: the client's machine had not confirmed them when it ended",
+    answers.LEFT_BEHIND: "not read before its subscription ended: it read slowly",
+    answers.GAP: "dropped from the history before it had read so far: it is notified of the gap, or disconnected",
     answers.OTHER_KIND: "not for it: SUBSCRIBE gets what PUBLISH sends, SSUBSCRIBE gets SPUBLISH, and nobody XADD",
     answers.NOT_YET: "not delivered: it was not subscribed",
     answers.GONE: "not delivered: it was not subscribed",
@@ -288,12 +288,16 @@ class Answers:
         if not portions:
             return "no message was published here in the time that the nodes remember"
         if not was_subscribed:
+            if self._silent:
+                return f"nothing is known about {subscriber}, but it may be at node {' or '.join(self._silent)}"
             if any(each.others for each in followed):
                 return f"{subscriber} is connected, but has not subscribed to this channel"
             return f"no client of this name or id has subscribed in the time that the nodes remember: {subscriber}"
         total = sum(each.count for each in portions)
         delivered = sum(each.count for each in portions if each.what in answers.DELIVERED)
-        return f"{subscriber} got {delivered} of {total} messages"
+        unsure = sum(each.count for each in portions if each.what == answers.CUT_OFF)
+        more = f", and perhaps some of the {unsure} that were unconfirmed when its connection ended" if unsure else ""
+        return f"{subscriber} got {delivered} of {total} messages{more}"
 
 
 def counts_of(reports: Mapping[str, Any]) -> list[int]:
