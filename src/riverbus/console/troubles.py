@@ -414,7 +414,8 @@ TABLE: tuple[Trouble | Alert, ...] = (
         "events wait for up to a day while the backend accepts nothing. If it accepts other events, a rejected event "
         "is given up after the webhook's `retry` period",
         "check the backend's responses: riverbus app log {app} --kind webhook. If requests time out, lower the "
-        "webhook's concurrency to the number of workers that the backend has",
+        "webhook's concurrency to the number of workers that the backend has. If the certificate is not trusted, "
+        "name its authority in the nodes' SSL_CERT_FILE",
     ),
     Trouble(
         "webhooks_behind",

@@ -205,6 +205,15 @@ def test_an_event_behind_a_rejected_one_has_its_own_retry_period():
     assert (list(site.accepted[URL]), site.dropped) == ([1, 2], 1)
 
 
+def test_a_second_rejected_event_delays_its_channel_only_by_its_own_retry_period():
+    site = Receiver(lambda events: (500 if events[0]["id"] < 2 else 200, 0.01), retry_s=20)
+    site.queue("room")
+    site.run(5, step_s=0.02)
+    site.queue("room", "room")
+    site.run(20 + 5, step_s=0.02)
+    assert (list(site.accepted[URL]), site.dropped) == ([2], 2)
+
+
 def test_a_channel_that_rejects_everything_does_not_keep_another_one_blocked():
     site = Receiver(lambda events: (500 if has_bad(events) or events[0]["id"] == 9 else 200, 0.01), retry_s=5)
     site.queue(*["bad"] * 9, "room", "room")

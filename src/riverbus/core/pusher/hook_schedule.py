@@ -202,7 +202,10 @@ class Schedule:
         can_pass = len(rows) == 2 and now - rows[0][1] >= retry_s  # each event waits for the `retry` period first
         goes_on = can_pass and now < lookahead.ends_at and self._accepted_at < lookahead.started_at
         if goes_on or channel.lookahead is not None:
-            pause_s = max(retry_s, limits.HOOK_LOOKAHEAD_PAUSE * (now - lookahead.started_at))
+            # The first lookahead continues as soon as it may pass the event that has stopped it.
+            is_early = len(rows) == 2 and not can_pass and not channel.lookaheads
+            wait_s = rows[0][1] + retry_s - now if is_early else retry_s
+            pause_s = max(wait_s, limits.HOOK_LOOKAHEAD_PAUSE * (now - lookahead.started_at))
             channel.lookahead_at, self._lookahead_at = now + pause_s, now + pause_s / 2  # other channels come first
         if goes_on:
             channel.sending_from, channel.sending_until, channel.lookahead = rows[1][0], 0, lookahead
