@@ -36,7 +36,7 @@ def test_utf_16_is_rejected(text, encoding):
 
 
 @pytest.mark.parametrize(
-    ("data", "number"), [(b"a\rb\r", 1), (b"a\rb\r\n", 1), (b"a\nb\rc\n", 2), (b"a\nb\rc", 2), (b"name\rJos\x8e\r", 1)]
+    ("data", "number"), [(b"a\rb\r", 1), (b"a\rb\r\n", 1), (b"a\nb\rc\n", 2), (b"a\nb\rc", 2), (b"Jos\x8e\rAnn\r", 1)]
 )
 def test_text_whose_lines_end_in_cr_is_rejected(data, number):
     with pytest.raises(ValueError, match=f"line {number} must end in LF or CRLF, got CR"):

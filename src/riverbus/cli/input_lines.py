@@ -36,16 +36,16 @@ def batches_of_lines(stream: BufferedIOBase) -> Iterator[list[bytes]]:
             yield [_message_of(line, number, is_binary) for number, line in enumerate(lines, count + 1)]
             count += len(lines)
         if not count or len(rest) > MESSAGE_BYTES_MAX:  # a pipe whose lines end in CR may never send LF
-            _message_of(rest, count + 1, is_binary)
+            _message_of(rest, count + 1, is_binary, has_lf=count > 0)
     if rest := rest.removeprefix(BOM_UTF8):
-        yield [_message_of(rest, count + 1, is_binary)]
+        yield [_message_of(rest, count + 1, is_binary, has_lf=count > 0)]
 
 
-def _message_of(line: bytes, number: int, is_binary: bool) -> bytes:
-    """`is_binary` is true if the input has had control bytes."""
+def _message_of(line: bytes, number: int, is_binary: bool, has_lf: bool = True) -> bytes:
+    """`is_binary` is true if the input has had control bytes, and `has_lf` if it has had a line feed."""
     message = line.removeprefix(BOM_UTF8).removesuffix(b"\r")  # in joined files, each part may have a mark
     first, cr, _ = message.partition(b"\r")
-    if cr and not is_binary and first.decode(errors="ignore").encode() == first:
+    if cr and not is_binary and (not has_lf or first.decode(errors="ignore").encode() == first):
         raise ValueError(f"line {number} must end in LF or CRLF, got CR: convert the text with `tr '\\r' '\\n'`")
     if len(message) > MESSAGE_BYTES_MAX:
         raise ValueError(f"line {number} must have at most {MESSAGE_BYTES_MAX} bytes, got more")
