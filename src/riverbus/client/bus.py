@@ -333,7 +333,8 @@ class Bus:
         until all groups have acknowledged it and the channel's retention limits allow its removal. If messages
         after `since` are already gone, the consumer that creates the group raises `HistoryLost`.
 
-        If XADD has already created a stream with the name `channel`, the group reads that stream instead.
+        If XADD has already created a stream with the name `channel`, the group reads that stream instead. A new
+        group raises `Refused` if the channel of that name also has published messages.
         """
         return self._opened(Group(self, self._new_commander(), channel, name, since, lost_after, prefetch))
 

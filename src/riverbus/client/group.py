@@ -365,7 +365,7 @@ class Group(Items[Item]):
                 "ERR",
                 f"{name} is both a stream and a channel with published messages, and a group can read only one of "
                 "them: give them different names, or create the stream's group with XGROUP CREATE",
-            )
+            ) from None
         return await create_group(self._bus, self._channel, self._group, self._since, of_stream=True)
 
     async def _stream_gap_after(self, since: MessageId) -> Gap | None:

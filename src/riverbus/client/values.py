@@ -45,7 +45,8 @@ class Message(NamedTuple, Generic[Payload]):
     - `id` is `None` if the message was delivered through a pattern, or if its channel has durability `none`.
     - `payload` is `bytes`, or the decoded value if you used a `Channel`.
     - `fields` contains the fields of an entry that was appended with XADD, in which case `payload` is empty. For a
-      published message, `fields` is `None`.
+      published message, `fields` is `None`. An entry whose only field is `message` counts as a published message,
+      because Redis commands show both in the same form.
     - `tries` is greater than 1 if a consumer in the group received the message earlier and did not acknowledge it.
     """
 
