@@ -108,6 +108,7 @@ async def read_names_and_cut_lists(it):
             "clients": "60 subscriptions",
             "apps": "2 apps",
             "app?id=shop&part=setup": "Credentials",
+            "app?id=shop&part=settings": "contains invisible characters",
         }.items():
             await it.open(address)
             await it.tab.until(f"{shows(text)} && {shows(ESCAPED)}")

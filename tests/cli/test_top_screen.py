@@ -40,6 +40,7 @@ def test_it_fits_into_the_terminal_and_names_dead_nodes(width: int, height: int)
     assert "2 nodes, 1 unreachable" in lines[0]
     assert "no response" in text
     assert "[red]channel 0" in text, "a name is no markup"
+    assert text.count("and more") == (4 if height == 60 else 0)
 
 
 def test_drops_are_told_as_they_happen_and_not_again() -> None:

@@ -101,6 +101,7 @@ def test_a_search_finds_the_text_as_a_person_reads_it(node, text, body):
         ("10.50", ["10.50", "10.5", "1.05e1", '"10.50"', '"10.5"'], ["10.51", "105", '"10.50 EUR"', "1e" + "9" * 30]),
         ("1", ["1", "1.0"], ["true", '"true"', '"01"']),
         ("true", ["true"], ["1"]),
+        ("TRUE", ["true", '"True"'], ["false"]),
         ("null", ["null"], ["0", '""']),
         ("12345678901234567890", ["12345678901234567890"], ["12345678901234567891"]),
         ('"1.10"', ['"1.10"'], ['"1.1"', "1.10"]),
@@ -124,6 +125,12 @@ def test_fields_are_searched_as_they_are_shown(node, text):
     assert [each["fields"] for each in told(node, "history", channel="s", text=text)["messages"]] == [
         [["price", "10.50"]]
     ]
+
+
+@pytest.mark.parametrize("text", ["$.id > 7", "$.id>=7", "$.user.id != 7", "$[0]<7"])
+def test_an_unsupported_comparison_is_an_error(node, text):
+    with pytest.raises(ValueError, match="must use = or no operator"):
+        told(node, "history", channel="c", text=text)
 
 
 def test_following_a_search_examines_only_new_messages(node):

@@ -190,10 +190,14 @@ class Screen:
         drawn = []
         for titles, found in tables:
             drawn.append(table := _empty(titles, wide=titles[0]))
-            for row in [row for row in found if self._filter in row.cells[0]][:rows]:
+            matching = [row for row in found if self._filter in row.cells[0]]
+            is_cut = len(matching) > rows > 3  # a smaller table has no row to spare
+            for row in matching[: rows - is_cut]:
                 self._rows[titles[0], row.key] = row
                 cells = [Text(output.printable_name(cell)) for cell in row.cells]
                 table.add_row(*cells, style="reverse" if (titles[0], row.key) == self._chosen else None)
+            if is_cut:
+                table.add_row("and more", style="dim")
         return [_beside(*drawn[at : at + 2]) for at in range(0, len(drawn), 2)]
 
     def _headroom(self, facts: Facts, rows: int | None) -> Table:

@@ -19,6 +19,7 @@ from riverbus.commands.fields import decode_fields
 from riverbus.messages import Kind, Message
 
 _PATH = re.compile(r"\$((?:\.[^.\[\]=\s]+|\[\d{1,9}\])+)\s*(?:==?\s*(.*))?", re.DOTALL)
+_COMPARISON = re.compile(r"\$[.\[][^=\s]*?\s*(!=|[<>]=?)")
 _ESCAPES = codecs.lookup("raw_unicode_escape")  # looked up now, because that imports a module
 _PLAIN_BACKSLASH = re.compile(r"\\(?!u[0-9a-fA-F]{4})")
 _JSON = json.JSONDecoder(parse_float=Decimal)  # unlike msgspec, it reads the NaN that Python writes
@@ -26,7 +27,9 @@ _MISSING = object()
 
 
 def matcher(search: str) -> Callable[[Message], bool]:
-    """Returns a test of messages for a text or a JSON condition."""
+    """Returns a test of messages for a text or a JSON condition. Raises ValueError."""
+    if (comparison := _COMPARISON.match(search)) is not None:
+        raise ValueError(f"a JSON condition must use = or no operator, got {comparison[1]}")
     if (path := _PATH.fullmatch(search)) is not None:
         steps, is_wanted = re.findall(r"[^.\[\]]+", path[1]), _value_matcher(path[2])
         return lambda message: is_wanted(_value_in(message, steps))
@@ -65,7 +68,7 @@ def _value_matcher(typed: str | None) -> Callable[[object], bool]:
     """Returns a test for the value of a condition. An unquoted number also matches a string that contains only it."""
     if typed is None:
         return lambda found: found is not _MISSING
-    wanted = _parsed(typed)
+    wanted = _parsed(typed.lower() if typed.isalpha() else typed)  # TRUE and NULL
     text = _folded(wanted if isinstance(wanted, str) else typed)
 
     def is_same(found: object) -> bool:

@@ -1024,7 +1024,7 @@ class Cause(Enum):
         404,
         0,
         "only `riverbus dev` serves this, to clients on this machine: for your own app, run `riverbus app add`",
-        "Run `riverbus dev` without passwords and configured apps, and open the demo at localhost.",
+        "Run `riverbus dev` without passwords, configured apps or an added app 1, and open the demo at localhost.",
     )
     DEMO_BUSY = 429, 0, "this node writes {most} answers already: wait for one to end", "Try again in a few seconds."
 

@@ -68,6 +68,9 @@ const statedWebhook = (hook) => Object.fromEntries(Object.entries(hook)
 
 const CONFLICT = 'Nothing was saved, because a setting that you edited was changed by someone else. The form shows the saved value beside your edit. Check it, and save again.'
 
+/** An input field shows its text unescaped. */
+const invisible = (text) => escapeLine(text) !== text && h('span', { class: 'notice conflict' }, 'This value contains invisible characters: ', h('code', {}, escapeLine(text)))
+
 const webhookText = (hook) => Object.keys(WEBHOOK).map((name) => `${name} ${textOf(hook[name])}`).join('; ')
 
 export function settingsPart(page, shown) {
@@ -117,7 +120,7 @@ export function settingsPart(page, shown) {
   function control(name, words, value, change) {
     const [label, hint] = words
     const isWrong = reasons.some((reason) => reason.startsWith(`${name}:`) || reason.startsWith(`${name}.`))
-    const help = [h('code', {}, name.split('.').at(-1)), hint && `: ${hint}`, conflict(name)]
+    const help = [h('code', {}, name.split('.').at(-1)), hint && `: ${hint}`, conflict(name), invisible(textOf(value))]
     if (typeof value === 'boolean') {
       return h('label', { class: 'switch' }, h('input', { type: 'checkbox', name, checked: value, onchange: (event) => change(event.target.checked) }),
         h('span', {}, label, h('small', {}, help)))

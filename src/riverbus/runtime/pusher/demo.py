@@ -30,8 +30,8 @@ from riverbus.runtime.turn import Core, Turn
 
 CHANNEL = "presence-chat"
 _NO_DEMO = (
-    "OK. The demos need the built-in app, which only `riverbus dev` serves, and only without passwords and configured "
-    "apps. To add an app of your own, run `riverbus app add`."
+    "OK. The demos need the built-in app, which only `riverbus dev` serves, and only without passwords, configured "
+    "apps, and added apps with the ID 1 or stream. To add an app of your own, run `riverbus app add`."
 )
 _STATIC = Path(__file__).with_name("static")
 _JS_PACKAGE = Path(__file__).parents[2] / "js"
