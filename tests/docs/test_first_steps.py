@@ -207,7 +207,7 @@ def test_the_clients_for_node_publish(application):
 
 @pytest.mark.needs("node", "php", "ruby")
 def test_the_clients_for_php_and_ruby_publish(application):
-    php = block("redis-clients", "RedisSentinel").replace("new RedisCluster", "$cluster = new RedisCluster")
+    php = block("redis-clients", "getMasterAddrByName").replace("new RedisCluster", "$cluster = new RedisCluster")
     assert application.program("php", "a.php", f"<?php {php} $cluster->publish('two', 'a'); echo $host;") == "127.0.0.1"
     ruby = block("redis-clients", "Redis.new")
     application.program("ruby", "a.rb", f"require 'redis'\nclient = {ruby}client.publish('two', 'b')")
