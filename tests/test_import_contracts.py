@@ -63,7 +63,7 @@ def test_forbidden_imports_are_found(lint, form):
         "client.d": "riverbus.system",
         "contrib.a": "riverbus.wire",
         "contrib.b": "riverbus.bridge",
-        "contrib.c": "riverbus.certificates",
+        "console.a": "riverbus.certificates",
         "fuzz.a": "riverbus.limits",
         "limits": "riverbus.core",
         "core.consensus.a": "riverbus.core.engine",

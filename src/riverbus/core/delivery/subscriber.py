@@ -79,12 +79,6 @@ class Delivery:
         self.watcher: Watcher | None = None
         self._is_turn_asked = False
 
-    def set_time(self, now: float) -> None:
-        """Sets the monotonic time for the journal, and for the messages that are queued from now on."""
-        self.journal.time = now
-        if not self.fanout.holds_run:  # a message must not be stamped later than its entry in the journal
-            self.connections.time = now
-
     def stop_scripts(self, functions: bool = False) -> bool:
         """Aborts the scripts or, with `functions`, the functions running here. Returns False if there are none."""
         return False

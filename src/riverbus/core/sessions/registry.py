@@ -504,6 +504,12 @@ class Registry(Delivery):
 
     # --- the end of a turn ------------------------------------------------------------------------------------------
 
+    def set_time(self, now: float) -> None:
+        """Sets the monotonic time for the journal, and for the messages that are queued from now on."""
+        self.journal.time = now
+        if not self.fanout.holds_run:  # a message must not be stamped later than its entry in the journal
+            self.connections.time = now
+
     def end_turn(self) -> None:
         """Delivers the last buffered messages to subscribers, runs waiting tasks, and resets the turn's CPU budget."""
         self.turn += 1
