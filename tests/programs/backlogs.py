@@ -10,7 +10,8 @@ import rq
 from dramatiq.brokers.redis import RedisBroker
 
 GIVEN = json.loads(sys.argv[1])
-URL = f"redis://127.0.0.1:{GIVEN['port']}"
+# A command may wait behind the very large scripts of the other queues for longer than the default timeout of 5 s.
+URL = f"redis://127.0.0.1:{GIVEN['port']}?socket_timeout=600"
 client = redis.Redis.from_url(URL)
 
 
