@@ -318,6 +318,8 @@ def test_a_subscriber_of_a_silent_node_is_not_said_to_be_absent(story):
     for line in ("ann @1", "wait 0.5", "ann: PUBLISH news hello", "wait 0.5", "crash 3", "wait 1"):
         story.carry_out(line)
     assert followed(story, "bob").summary == "nothing is known about bob, but it may be at node 3"
+    story.carry_out("ann: CLIENT SETNAME ann")
+    assert followed(story, "ann").summary == "ann is connected, but has not subscribed to this channel"
 
 
 def test_messages_that_the_history_has_dropped_are_not_said_to_be_waiting(story):

@@ -288,10 +288,10 @@ class Answers:
         if not portions:
             return "no message was published here in the time that the nodes remember"
         if not was_subscribed:
-            if self._silent:
-                return f"nothing is known about {subscriber}, but it may be at node {' or '.join(self._silent)}"
             if any(each.others for each in followed):
                 return f"{subscriber} is connected, but has not subscribed to this channel"
+            if self._silent:
+                return f"nothing is known about {subscriber}, but it may be at node {' or '.join(self._silent)}"
             return f"no client of this name or id has subscribed in the time that the nodes remember: {subscriber}"
         total = sum(each.count for each in portions)
         delivered = sum(each.count for each in portions if each.what in answers.DELIVERED)
