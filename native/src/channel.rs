@@ -15,6 +15,7 @@ mod delete;
 mod disk;
 pub mod excerpt;
 pub mod flush;
+pub mod ledger;
 pub mod mending;
 pub mod read;
 pub mod record;

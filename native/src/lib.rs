@@ -4,7 +4,7 @@
 //! messages of a channel are in channel.rs, and the entries that a consumer group has handed out in pending.rs.
 //! Hashes, sets, sorted sets and lists are in collections.rs, and history on disk in history.rs. What all client
 //! connections share is in connections.rs, and HTTP and WebSocket in web.rs. Patterns are matched in glob.rs.
-//! Scripts run in lua.rs.
+//! Scripts run in lua.rs, and owners.rs finds the app that a name belongs to.
 //!
 //! Modules use each other in one direction, which tools/check_crate.py checks. Messages are stored by these, from the
 //! bottom up: payloads.rs, chunks.rs, history.rs, channel.rs, batch.rs.
@@ -59,6 +59,7 @@ mod history;
 mod ids;
 mod log;
 mod lua;
+mod owners;
 mod payloads;
 mod pending;
 mod raft;
@@ -97,6 +98,9 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<channel::store::ChannelStore>()?;
     module.add_class::<channel::store::Cut>()?;
     module.add_class::<channel::store::Retention>()?;
+    module.add_class::<channel::ledger::Account>()?;
+    module.add_class::<channel::ledger::Ledger>()?;
+    module.add_class::<owners::Owners>()?;
     module.add_class::<collections::deque::Deque>()?;
     module.add_class::<collections::table::Table>()?;
     module.add_class::<glob::GlobBase>()?;

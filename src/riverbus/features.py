@@ -81,6 +81,7 @@ ORDERED_WAITERS = 16  # blocked pops are served in the order of their waiting, w
 FAILED_READS = 16  # a read that fails in a logged sequence has an error as its reply, and the sequence continues
 KEPT_EXPIRIES = 16  # a writer without a TTL of its own leaves the expiry of an existing stream unchanged
 HOOK_PROGRESS = 16  # the queue of webhook events has each event's time, and each webhook's progress and outage
+TENANTS = 16  # a shard knows the apps' prefixes, charges its data to them, and trims or refuses the largest app first
 
 # The same for operators. `riverbus upgrade`, doctor and the console show these, and upgrading.md has a row for each.
 NEW_FEATURES: tuple[tuple[int, str], ...] = (
@@ -91,4 +92,5 @@ NEW_FEATURES: tuple[tuple[int, str], ...] = (
     (FAILED_READS, "pipelines that continue after a failed read"),
     (KEPT_EXPIRIES, "writers that keep the expiry of an existing stream"),
     (HOOK_PROGRESS, "webhooks that keep their progress in a failover"),
+    (TENANTS, "fair shares and storage limits for apps"),
 )

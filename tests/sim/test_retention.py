@@ -6,7 +6,7 @@ import pytest
 
 from riverbus.core.engine import Engine
 from riverbus.core.model.rules import ChannelRule, Rules
-from riverbus.core.storage.retention import fair_level
+from riverbus.core.model.shares import fair_level
 from riverbus.sim.scenario import Story
 
 SHARDS = 4

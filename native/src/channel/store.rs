@@ -8,6 +8,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PyTuple};
 
 use crate::channel::cold::Goal;
+use crate::channel::ledger::Ledger;
 use crate::channel::read::scan;
 use crate::channel::{Channel, Garbage, STORED_MESSAGE_COST};
 use crate::chunks::Piece;
@@ -56,14 +57,6 @@ pub struct Cut {
     refused: u64,
 }
 
-#[pymethods]
-impl Cut {
-    fn refuse(&mut self) -> bool {
-        self.refused += 1;
-        false
-    }
-}
-
 #[pyclass(subclass, module = "riverbus._native")]
 pub struct ChannelStore {
     #[pyo3(get, set)]
@@ -72,6 +65,8 @@ pub struct ChannelStore {
     garbage: Py<PyList>,
     #[pyo3(get, set)]
     cut: Py<Cut>,
+    #[pyo3(get, set)]
+    ledger: Py<Ledger>,
     pub appended: Vec<Appended>,
     #[pyo3(get, set)]
     pub operation: usize,
@@ -134,6 +129,7 @@ impl ChannelStore {
             partitions: PyList::empty(py).unbind(),
             garbage: PyList::empty(py).unbind(),
             cut: Py::new(py, Cut::default())?,
+            ledger: Py::new(py, Ledger::default())?,
             appended: Vec::new(),
             operation: 0,
             is_midway: false,
@@ -238,7 +234,7 @@ impl ChannelStore {
             while piece.count > 0 {
                 let one = piece.take(1)?;
                 let taken = to.push(py, &one)?;
-                self.count(to, 1, one.body_bytes.into(), taken as i64);
+                self.count(py, to, 1, one.body_bytes.into(), taken as i64);
             }
             Ok(true)
         })?;
@@ -247,10 +243,16 @@ impl ChannelStore {
         Ok(())
     }
 
-    fn is_ready(&self, channel: &Channel, key_epoch: i64, floor: Id, count: u32, memory: i64) -> bool {
+    fn is_ready(&self, py: Python<'_>, channel: &Channel, key_epoch: i64, floor: Id, count: u32, memory: i64) -> bool {
         let has_ids = next_id(floor.max((channel.last_ms, channel.last_seq)), 0, count).is_some();
         let has_room = if channel.is_on_disk() { self.stored_bytes < self.stored_max } else { memory <= self.room() };
-        has_ids && has_room && channel.length > 0 && channel.epoch == self.epoch && key_epoch == self.epoch
+        let is_capped = self.ledger.borrow(py).may_have_cap(channel.name.as_bytes(py), channel.is_on_disk());
+        has_ids
+            && has_room
+            && !is_capped
+            && channel.length > 0
+            && channel.epoch == self.epoch
+            && key_epoch == self.epoch
     }
 
     #[getter]
@@ -263,9 +265,25 @@ impl ChannelStore {
         self.explicit_bytes += memory;
     }
 
-    fn charge_keys(&mut self, memory: i64) {
+    fn fits(&self, py: Python<'_>, name: &[u8], memory: i64) -> bool {
+        memory <= self.room() && !self.ledger.borrow(py).may_have_cap(name, false)
+    }
+
+    fn charge_keys(&mut self, py: Python<'_>, name: &[u8], memory: i64) {
         self.key_bytes += memory;
         self.charge(memory);
+        self.ledger.borrow_mut(py).add_keys(name, memory);
+    }
+
+    fn hold(&mut self, py: Python<'_>, channel: &Channel, bytes: i64) {
+        if channel.is_on_disk() {
+            self.stored_bytes += bytes;
+            self.cuttable_bytes += if channel.is_explicit { 0 } else { bytes };
+        } else {
+            self.memory_bytes += bytes;
+            self.explicit_bytes += if channel.is_explicit { bytes } else { 0 };
+        }
+        self.ledger.borrow_mut(py).add(channel.name.as_bytes(py), bytes, channel.is_on_disk(), channel.is_explicit);
     }
 
     fn append<'py>(
@@ -337,7 +355,7 @@ impl ChannelStore {
         let (bytes, old_holes) = (channel.retained_bytes, holes(channel));
         let (gone, freed) = channel.delete(&ids, self.garbage.bind(py))?;
         self.unflushed_holes += holes(channel) - old_holes;
-        self.count(channel, -(gone.len() as i64), channel.retained_bytes as i64 - bytes as i64, -freed);
+        self.count(py, channel, -(gone.len() as i64), channel.retained_bytes as i64 - bytes as i64, -freed);
         Ok(gone)
     }
 }
@@ -444,7 +462,7 @@ impl ChannelStore {
             self.released.extend(channel.disk.as_mut().and_then(|disk| disk.release()));
         }
         let taken = channel.push(py, &piece)?;
-        self.count(channel, piece.count.into(), piece.body_bytes.into(), taken as i64);
+        self.count(py, channel, piece.count.into(), piece.body_bytes.into(), taken as i64);
         let bound = |most| if channel.is_on_disk() { with_slack(most) } else { most };
         if channel.length > bound(count_max) || channel.retained_bytes > bound(bytes_max) {
             self.trim(py, channel, piece.count.into(), piece.body_bytes.into())?;
@@ -467,11 +485,11 @@ impl ChannelStore {
         let (length, bytes) = (channel.length, channel.retained_bytes);
         let freed = drop(channel, self.garbage.bind(py))?;
         let gone = length - channel.length;
-        self.count(channel, -(gone as i64), channel.retained_bytes as i64 - bytes as i64, -(freed as i64));
+        self.count(py, channel, -(gone as i64), channel.retained_bytes as i64 - bytes as i64, -(freed as i64));
         Ok(gone)
     }
 
-    fn count(&mut self, channel: &mut Channel, messages: i64, bytes: i64, memory: i64) {
+    fn count(&mut self, py: Python<'_>, channel: &mut Channel, messages: i64, bytes: i64, memory: i64) {
         self.messages += messages;
         self.dropped += if channel.is_explicit { 0 } else { messages.min(0).unsigned_abs() };
         self.bytes += bytes;
@@ -479,17 +497,14 @@ impl ChannelStore {
             self.disk_messages += messages;
             self.disk_bytes += bytes;
             let stored = bytes + messages * STORED_MESSAGE_COST as i64;
-            self.stored_bytes += stored;
-            self.cuttable_bytes += if channel.is_explicit { 0 } else { stored };
             self.resident_bytes += memory;
             self.unflushed_bytes += memory.max(0);
             if channel.length == 0 {
                 self.released.extend(disk.release());
             }
-            return;
+            return self.hold(py, channel, stored);
         }
-        self.memory_bytes += memory;
-        self.explicit_bytes += if channel.is_explicit { memory } else { 0 };
+        self.hold(py, channel, memory);
     }
 }
 

@@ -142,8 +142,63 @@ class Cut:
     disk: int  # near `limits.stored`
     disk_ms: int
     refused: int  # writes to keys and streams, for which not even history could make room
-    def refuse(self) -> bool:
-        """Returns False: there is no room."""
+
+@final
+class Owners:
+    """Finds the owner of a channel or key by the longest prefix of its name, in whichever database it is."""
+
+    def __new__(cls, prefixes: Sequence[tuple[bytes, int]]) -> Owners:
+        """Takes each prefix with the number of its owner."""
+    def find(self, name: bytes, /) -> int:
+        """Returns the owner's number, or 0 if no prefix matches."""
+
+@final
+class Account:
+    """A copy of one tenant's counts, in bytes."""
+
+    @property
+    def number(self) -> int: ...
+    @property
+    def cap(self) -> int:
+        """The most that the tenant may store, or 0."""
+    @property
+    def history(self) -> int: ...
+    @property
+    def streams(self) -> int: ...
+    @property
+    def keys(self) -> int: ...
+    @property
+    def memory(self) -> int:
+        """The sum of `history`, `streams` and `keys`."""
+    @property
+    def disk_history(self) -> int: ...
+    @property
+    def disk_streams(self) -> int: ...
+    @property
+    def disk(self) -> int: ...
+    @property
+    def untrimmable(self) -> int:
+        """The keys, and the streams in memory and on disk."""
+
+class Ledger:
+    """The base of `Accounts`. A `ChannelStore` counts each tenant's bytes in it."""
+
+    cursor: int  # the names in the partitions from this one on still belong to their previous owners
+    has_caps: bool
+    def assign(self, owners: Owners, previous: Owners, caps: Sequence[int], /) -> None:
+        """Sets the owners of names. `caps` has an item for each number that either of them returns."""
+    def number_of(self, name: bytes, on_disk: bool = False, /) -> int:
+        """Returns the number of the account to which the name's memory, or its disk space, is charged."""
+    def account_of(self, name: bytes, on_disk: bool = False, /) -> Account: ...
+    def changes_owner(self, name: bytes, /) -> bool: ...
+    def accounts(self) -> list[Account]: ...
+    def largest_with_history(self) -> Account | None:
+        """Of the accounts that have history in memory, returns the one with the most memory."""
+    def first_over_cap(self) -> Account | None:
+        """Returns an account whose history in memory does not fit its cap beside what is untrimmable."""
+    def clear_keys(self) -> None: ...
+    def set_disk(self, figures: Sequence[tuple[int, int]], /) -> None:
+        """Sets `disk_history` and `disk_streams` of the first accounts, and clears them in the others."""
 
 class ChannelStore:
     """The base of `Store`. Its methods keep the counters exact."""
@@ -180,8 +235,12 @@ class ChannelStore:
         """Returns the ids that existed, in order."""
     def charge(self, memory: int) -> None:
         """Counts that the keyspace holds so much more memory, or less."""
-    def charge_keys(self, memory: int) -> None:
-        """Like `charge`, for the memory of keys."""
+    def charge_keys(self, name: bytes, memory: int, /) -> None:
+        """Like `charge`, for the memory of a key, which also counts for its tenant."""
+    def hold(self, channel: Channel, size: int, /) -> None:
+        """Counts so much more memory of a channel, or disk space if it is on disk, for the shard and its tenant."""
+    def fits(self, name: bytes, memory: int, /) -> bool:
+        """True if the memory fits into `room`, and the name's tenant is known to have no cap."""
     @property
     def room(self) -> int:
         """The memory that keys and streams may still take. It is negative if they have too much."""
@@ -191,6 +250,7 @@ class ChannelStore:
     resident: list[dict[bytes, Channel | None]] | None  # disk channels, by `catalog_partition`
     garbage: list[bytes | None]  # dropped, but not freed yet
     cut: Cut
+    ledger: Ledger
     operation: int  # the index of the one that is being applied
     applies_rules: bool  # False: an append drops nothing
     epoch: int  # number of the latest snapshot

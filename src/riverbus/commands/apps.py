@@ -9,9 +9,9 @@ from typing import Annotated, NamedTuple
 
 from msgspec import Meta
 
-from riverbus.commands.bounds import Count
+from riverbus.commands.bounds import Count, Name
 from riverbus.commands.facts import command
-from riverbus.features import ADDED_APPS
+from riverbus.features import ADDED_APPS, TENANTS
 from riverbus.limits import APP_BYTES_MAX
 
 AppName = Annotated[str, Meta(pattern=r"\A[A-Za-z0-9_.\-]{1,64}\Z")]
@@ -40,3 +40,19 @@ class AppRemove(NamedTuple):
 @command("", log=252, level=ADDED_APPS)
 class AppsBegin(NamedTuple):
     """Gives a shard the rule for the cache channels of added apps. Shard 0 gets it with the first app. Reply: OK."""
+
+
+class Tenant(NamedTuple):
+    """The settings of an app that determine the result of log entries (core/model/tenants.py)."""
+
+    app_id: Annotated[str, Meta(min_length=1)]
+    prefixes: tuple[Name, ...]
+    storage: Count = 0  # the bytes that the app may store in the shard; 0: no limit
+
+
+@command("", log=248, level=TENANTS, frees_space=True)
+class TenantsChange(NamedTuple):
+    """Changes the tenants of a shard, and takes a step of the recount (core/state/recounting.py). Reply: OK."""
+
+    put: tuple[Tenant, ...] = ()
+    dropped: tuple[str, ...] = ()

@@ -42,6 +42,7 @@ from riverbus.core.cluster.membership_keeper import MembershipKeeper
 from riverbus.core.cluster.relay import Relayer
 from riverbus.core.cluster.subscriber_counts import CountSender, CountWatcher
 from riverbus.core.cluster.successors import Successors
+from riverbus.core.cluster.tenant_keeper import TenantKeeper
 from riverbus.core.cluster.use_reports import UseReports
 from riverbus.core.consensus.barriers import last_of
 from riverbus.core.consensus.clocks import Clocks
@@ -232,6 +233,7 @@ class Engine(CoreBase):
             self.registry.request_budget,
             self.feeds.liveness.origins,
         )
+        self._tenants = TenantKeeper(self.shards, self.maintenance.agreement, self.pusher.added)
         self.membership = MembershipKeeper(
             self.settings, self.shards, self, self.maintenance, self.clocks, self.count_watcher, self.unready
         )
@@ -277,6 +279,7 @@ class Engine(CoreBase):
         if self.forwarded_writes.paused:
             self.forwarded_writes.resume()
         self.idle_streams.on_tick(now)
+        self._tenants.on_tick(now)
         self.membership.on_tick(now, flushed, completed)
         self.host.on_tick()
         self.registry.poll()

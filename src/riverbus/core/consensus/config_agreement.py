@@ -22,6 +22,7 @@ from functools import partial
 
 import msgspec
 
+from riverbus.commands import Tenant
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.model.levels import APART_BY_DEFAULT
 from riverbus.core.model.membership import OLDER, NodeFacts, name_of
@@ -54,6 +55,7 @@ class Statement(msgspec.Struct, tag=True, frozen=True):
     request_bytes: int | msgspec.UnsetType = msgspec.UNSET  # only if its memory allows less than the full size
     # `history.streams = "shared"`. It is not part of `rules`, because nodes at format version 14 do not state it.
     shares_streams: bool | msgspec.UnsetType = msgspec.UNSET
+    apps: tuple[Tenant, ...] | msgspec.UnsetType = msgspec.UNSET  # unset if it has none
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -74,6 +76,8 @@ class ConfigAgreement:
         self._heard: dict[int, Statement | None] = {}  # by peer: its last statement, None if that was unreadable
         self._present: set[int] = set()  # they have said it since they have a link
         self.rules: Rules | None = None
+        self.apps: tuple[Tenant, ...] | None = None  # the configured apps of most voters
+        self._own_apps: tuple[Tenant, ...] = ()
         self._most_stated = b""
         self._is_omission = False
         self._capacity: Capacity | None = None  # this node's
@@ -145,6 +149,12 @@ class ConfigAgreement:
         self._state(settings)
         for peer in settings.members.peers:
             self.send_to(peer)
+
+    def restate_apps(self, apps: Sequence[Tenant]) -> None:
+        """Adopts the apps of this node's configuration, and sends them to all peers if they have changed."""
+        if (stated := tuple(sorted(apps))) != self._own_apps:
+            self._own_apps = stated
+            self.restate(self._settings)
 
     def on_members(self) -> None:
         """Forgets the configurations of nodes that have left, and recomputes which channel rules have a majority."""
@@ -258,7 +268,7 @@ class ConfigAgreement:
         room = self._capacity or msgspec.UNSET, self.own_disk or msgspec.UNSET
         own_bytes = self._request_budget.own_bytes
         request_bytes = own_bytes if own_bytes < REQUEST_BYTES_MAX else msgspec.UNSET
-        rest = *room, request_bytes, shares_streams or msgspec.UNSET
+        rest = *room, request_bytes, shares_streams or msgspec.UNSET, self._own_apps or msgspec.UNSET
         return Statement(rules, dict(settings.stated), settings.facts, settings.started_ms, *rest)
 
     def _on_answers(self, peer: int, answers: Sequence[bytes]) -> None:
@@ -282,6 +292,8 @@ class ConfigAgreement:
         self._most_stated = rules
         self._own_rules = rules_from_bytes(self._rules_in(self._mine))
         self.rules = rules_from_bytes(rules) if 2 * nodes > len(self._settings.members.voters) else None
+        apps = Counter(each.apps or () for each in self._voters_statements if each is not None)
+        self.apps = next((it for it, count in apps.items() if 2 * count > len(self._settings.members.voters)), None)
         self._is_omission = self._most_omit_rules() and self._is_restored()
         if self._is_omission:
             self.rules = None

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from riverbus._native import Job, Run
-from riverbus.commands import FlushDatabase, Publish, Transaction, Unreadable
+from riverbus.commands import FlushDatabase, Publish, TenantsChange, Transaction, Unreadable
 from riverbus.core.consensus.prefetch import FetchAttempts
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.state.entries import Batch, check_batch, encode_batch
@@ -95,13 +95,13 @@ class DamageCheck:
 
 
 def _reads_catalog(ops: list[AnyCommand]) -> bool:
-    """True if an operation is FLUSHDB, or a transaction that has one or lists keys."""
+    """True if an operation is FLUSHDB or a recount, or a transaction that has FLUSHDB or lists keys."""
     kinds = set(map(type, ops))
     if Transaction in kinds:
         if any(map(lists_keys, ops)):
             return True
         kinds.update(type(each) for op in ops if type(op) is Transaction for each in op.commands)
-    return FlushDatabase in kinds
+    return FlushDatabase in kinds or TenantsChange in kinds
 
 
 def _command_of(op: AnyCommand) -> AnyCommand:

@@ -14,10 +14,43 @@ Both policies are computed from current usage, so they add no stored state.
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+from bisect import bisect_right
+from collections.abc import Hashable, Sequence
 
 from riverbus.core.model.ordered import SortedKeys
 from riverbus.core.model.runs import NumberRuns
+
+_MARGIN_PART = 8
+
+
+def equal_share(limit: int, tenants: int) -> int:
+    """Returns the amount of a resource below which a tenant is never trimmed or refused."""
+    return limit // tenants
+
+
+def spare(held: int, total: int, limit: int, tenants: int) -> int:
+    """Returns how much more a tenant that holds `held` may take, even if all tenants together have reached the limit.
+
+    Every tenant may reach its equal share. With many tenants that is very little, so a tenant may also hold as much as
+    remains of a margin above the limit. The more a tenant holds, the earlier it is therefore refused.
+    """
+    if tenants == 1:
+        return 0
+    margin_left = limit + limit // _MARGIN_PART - total
+    return max(0, equal_share(limit, tenants) - held, (margin_left - held) // 2)
+
+
+def room_of(held: int, total: int, limit: int, tenants: int) -> int:
+    """Returns how much more of a resource a tenant may take."""
+    return max(limit - total, spare(held, total, limit, tenants))
+
+
+def fair_level(users: Sequence[tuple[int, int]], room: int) -> int:
+    """Returns the highest limit with which all shards, or all tenants, fit into `room`.
+
+    `users`: what each holds, and what it can't drop.
+    """
+    return bisect_right(range(room + 1), room, key=lambda level: sum(max(k, min(u, level)) for u, k in users)) - 1
 
 
 def is_within_share(held: float, free: int, multiple: float) -> bool:

@@ -72,6 +72,11 @@ class AddedApps:
         self.warnings = {UNSERVED_APPS: text} if problems else {}
         return list(apps.values())
 
+    @property
+    def added(self) -> list[App]:
+        """The added apps whose settings this release can read, as of `version`."""
+        return [app for app in self._known.values() if isinstance(app, App)]
+
     def _read(self, settings: bytes) -> App | str:
         assert self.read is not None
         try:

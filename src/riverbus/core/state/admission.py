@@ -328,10 +328,11 @@ class _Rehearsal:
 def _set_memory_limits(draft: Draft, space: Keyspace, transaction: Transaction, is_script: bool) -> None:
     """Gives a draft the room that the transaction would have in the shard. Its keys must be borrowed already."""
     if not transaction.ignores_memory:
-        draft.limit_memory()
+        draft.store.take_limits()
         draft.stream_ceiling = space.stream_ceiling
     if transaction.allows_oom:
         draft.store.memory_max = draft.overdraft_ceiling
+        draft.overdraws_caps = True
     elif is_script and space.level >= OVERDRAFTS:
         draft.bytes_before_script = draft.store.explicit_bytes
     draft.freeable = flushed_memory(space)
@@ -373,12 +374,9 @@ def _rehearse_write(space: Keyspace, draft: Draft, command: AnyCommand) -> Outco
 
 def _refusal_after_write(space: Keyspace, draft: Draft, outcome: Outcome, digest: int | None) -> Reply:
     """Returns the refusal that a rehearsed write means for its transaction, or None if that may go on."""
-    if draft.store.cut.refused:
-        space.store.cut.refuse()
-        return replies.OUT_OF_MEMORY
-    if draft.store.disk_refusals:
-        space.store.disk_refusals += 1
-        return replies.STORED_FULL
+    if draft.store.shortage is not None:
+        space.store.refuse(draft.store.shortage)
+        return draft.store.refusal
     if type(outcome) is ErrorReply and (outcome in replies.LIMIT_ERRORS or digest == ANY_RESULT):
         return outcome
     is_as_expected = digest in (None, ANY_RESULT) or digest == digest_of(outcome)

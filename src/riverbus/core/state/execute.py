@@ -30,6 +30,7 @@ from riverbus.core.state import (
     legacy,
     outboxes,
     pubsub,
+    recounting,
     revocations,
     scanning,
     scripts,
@@ -76,7 +77,7 @@ _STREAMS = (*_OF_STREAMS, dumping, restoring_streams)
 _COLLECTIONS = (algebra, common, hashes, lists, pops, restoring, sets, sorted_sets)
 _STRINGS = (bitmaps, hyperloglogs)
 _SHARD_0 = (apps, cluster, revocations, scripts)
-_ALL_KEYS = (clock_steps, eviction, holds, scanning, sweeping)
+_ALL_KEYS = (clock_steps, eviction, holds, recounting, scanning, sweeping)
 _MODULES = (*_STREAMS, *_COLLECTIONS, *_STRINGS, *_SHARD_0, *_ALL_KEYS, key_commands, legacy, outboxes, pubsub)
 
 # A function that takes a `Keyspace` must never receive a draft (a copy-on-write working copy of the keyspace). A test

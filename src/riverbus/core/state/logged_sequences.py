@@ -27,14 +27,15 @@ from riverbus import limits
 from riverbus.commands import Publish, Receivers, Transaction, may_block
 from riverbus.core.loop.steps import whole
 from riverbus.core.model.levels import FAILED_READS
+from riverbus.core.model.shortages import is_out_of_memory
 from riverbus.core.state import pubsub
 from riverbus.core.state.execute import READS, WRITES
 from riverbus.core.state.failed_operations import NOT_BUGS
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import AnyCommand
-from riverbus.core.state.replies import OUT_OF_MEMORY, TOO_MUCH_WORK, Deferred, Outcome, together
+from riverbus.core.state.replies import TOO_MUCH_WORK, Deferred, Outcome, together
 from riverbus.core.state.work import Lookups, measured, with_pauses
-from riverbus.messages import NULL_ARRAY, OK, Several, reply_bytes
+from riverbus.messages import NULL_ARRAY, OK, ErrorReply, Several, reply_bytes
 
 _BY_RECEIVERS = Several(())  # the reply to a publish, for which the client's node counts the receivers
 
@@ -70,7 +71,7 @@ def execute_sequence(space: Keyspace, sequence: Transaction) -> Lookups[Outcome]
                 break
         elif kind is Publish:
             replies = pubsub.publish(space, command)
-            if replies[0] is OUT_OF_MEMORY:
+            if type(replies[0]) is ErrorReply and is_out_of_memory(replies[0]):
                 break
             outcome = _BY_RECEIVERS if type(replies[0]) is Receivers else Several(tuple(replies))
             size = 0
@@ -83,7 +84,7 @@ def execute_sequence(space: Keyspace, sequence: Transaction) -> Lookups[Outcome]
                 outcome = yield from with_pauses(space, outcome)
                 work_max = 0
             has_found_nothing = (outcome is None or outcome is NULL_ARRAY) and may_block(command)
-            if outcome is OUT_OF_MEMORY or has_found_nothing:
+            if (type(outcome) is ErrorReply and is_out_of_memory(outcome)) or has_found_nothing:
                 break
             size = len(outcome) if type(outcome) is bytes else _size_of(outcome)
             if size > limits.DEFERRED_REPLY_BYTES:  # the node encodes only the last reply in steps

@@ -33,9 +33,9 @@ def is_admitted_without(
 
     store = space.store
     sizes: list[int] = []
-    refusal_counts = store.cut.refused, store.disk_refusals
+    refusal_counts = store.cut.refused, store.disk_refusals, store.refusals.copy()
     refusal = yield from rehearse(space, head, rest, work_max, reply_sizes=sizes)
-    store.cut.refused, store.disk_refusals = refusal_counts  # only a whole rehearsal refuses
+    store.cut.refused, store.disk_refusals, store.refusals = refusal_counts  # only a whole rehearsal refuses
     if refusal is not None:
         return False
     return sizes[0] + deletions * reply_bytes(deleted_keys) <= limits.OUTBOX_REPLIES_BYTES_MAX

@@ -48,6 +48,7 @@ from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.logged_sequences import execute_sequence
 from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.pausing import BEHIND_GATE
+from riverbus.core.state.recounting import check_accounts
 from riverbus.core.state.replies import Deferred, Outcome, effect_of
 from riverbus.core.state.scratch import EntryScratch
 from riverbus.core.state.snapshot.writer import SnapshotWriter
@@ -546,3 +547,4 @@ class StateMachine:
     def invariants(self) -> None:
         self.store.invariants(self.keyspace.memory)
         self.keyspace.invariants()
+        check_accounts(self.keyspace)

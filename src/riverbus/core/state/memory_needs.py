@@ -20,6 +20,7 @@ from riverbus._native import NotYet
 from riverbus.commands import LongTransaction, Transaction, touched_by
 from riverbus.core.loop.cold_reads import without_blocking
 from riverbus.core.model.rules import UNLIMITED
+from riverbus.core.model.shortages import OUT_OF_MEMORY
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state import long_transactions
 from riverbus.core.state.admission import count_flush, flushed_memory
@@ -30,7 +31,7 @@ from riverbus.core.state.growth import growth_bound
 from riverbus.core.state.keys.key import ELEMENT_COST_MAX, CollectionKey, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import AnyCommand
-from riverbus.core.state.replies import LIMIT_ERRORS, OUT_OF_MEMORY
+from riverbus.core.state.replies import LIMIT_ERRORS
 from riverbus.core.state.work import NO_LOOKUPS, Lookups, pause, with_pauses
 from riverbus.messages import ErrorReply
 

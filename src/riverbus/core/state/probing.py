@@ -68,9 +68,9 @@ def uses_of(ops: Sequence[Any]) -> list[Use]:
 
 
 def lists_keys(op: Any) -> bool:
-    """True for a transaction whose outcome depends on which keys the shard has. No probe foresees its reads."""
+    """True for an operation whose effect depends on which keys the shard has. No probe foresees its reads."""
     if type(op) is not Transaction:
-        return False
+        return type(op) is commands.TenantsChange
     has_listing_stamp = bool(op.stamps) and is_listing_name(op.stamps[0][0])  # they come first
     return has_listing_stamp or commands.ListKeys in map(type, op.commands)
 

@@ -21,12 +21,11 @@ from riverbus import limits
 from riverbus.commands import name_in_database
 from riverbus.core.model.levels import LARGE_WRITES
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
+from riverbus.core.model.shortages import OF_APP, OUT_OF_MEMORY
 from riverbus.core.state.entries import message_fields
 from riverbus.messages import NULL_ARRAY, ErrorReply, Message, Reply
 
 WRONG_TYPE = ErrorReply("WRONGTYPE Operation against a key holding the wrong kind of value")
-OUT_OF_MEMORY = ErrorReply("OOM command not allowed when used memory > 'limits.retained'.")
-STORED_FULL = ErrorReply("OOM command not allowed when the history on disk > 'limits.stored'.")
 SETID_TOO_LARGE = ErrorReply("ERR the last ID of a stream of more than 64 MiB on disk can't be lowered")
 NO_SUCH_KEY = ErrorReply("ERR no such key")
 STREAM_NOT_COPIED = ErrorReply("ERR Riverbus cannot COPY a stream: read it with XRANGE, and add its entries with XADD")
@@ -126,7 +125,7 @@ def effect_of(outcome: Outcome) -> tuple[int, ...]:
     """
     if isinstance(outcome, Deferred):
         return outcome.effect
-    if outcome is OUT_OF_MEMORY:
+    if outcome is OUT_OF_MEMORY or (type(outcome) is ErrorReply and outcome.text.startswith(OF_APP)):
         outcome = _OUT_OF_MEMORY
     try:
         return (crc32(_encode(outcome)),)

@@ -12,10 +12,12 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable
 
+import msgspec
 from xxhash import xxh3_128
 
 from riverbus._native import Channel, Head, Volume
 from riverbus.core.model.rules import Rules, rules_from_bytes
+from riverbus.core.state.accounts import Frozen
 from riverbus.core.state.channels.windows import RestoreGap, RestoreGaps, Window
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.snapshot import writer
@@ -130,6 +132,8 @@ class Restore:
             self.archive = ArchiveRestore(self._keyspace, record[RECORD.size :])
         elif kind == PINNED and self.archive is not None:
             self._explicit.append(self.archive.take_pinned(record[RECORD.size :]))
+        elif kind == writer.RECORD_ACCOUNTS:
+            self._store.accounts.restore(msgspec.msgpack.decode(record[RECORD.size :], type=Frozen))
         elif kind == writer.RECORD_SHARE:
             (self._store.share,) = writer.SHARE.unpack_from(record, RECORD.size)
             self._store.memory_max = self._store.share
@@ -153,7 +157,7 @@ class Restore:
             record, RECORD.size
         )
         self._has_keys = magic != writer.MAGIC_WITHOUT_KEYS
-        if magic not in (writer.MAGIC, writer.MAGIC_WITHOUT_KEYS):
+        if magic not in (writer.MAGIC, writer.MAGIC_WITH_ACCOUNTS, writer.MAGIC_WITHOUT_KEYS):
             raise DamagedSnapshot(f"snapshot of format {magic!r}; this node knows {writer.MAGIC!r}")
         store = self._store
         rules_at = RECORD.size + writer.HEAD.size

@@ -145,6 +145,7 @@ class _Recount:
         self._add_totals(-1)
         self._catalog.channels = space.cataloged = 0
         store.disk_messages = store.disk_bytes = store.stored_bytes = store.cuttable_bytes = store.hidden = 0
+        store.accounts.set_disk([])
         store.absent = 1  # so that scans read the archive
         space.others = {}
         for flush in store.database_flushes.values():
@@ -158,8 +159,7 @@ class _Recount:
         self._catalog.channels += 1
         store.disk_messages += channel.length
         store.disk_bytes += channel.retained_bytes
-        store.stored_bytes += channel.stored()
-        store.cuttable_bytes += 0 if channel.is_explicit else channel.stored()
+        store.hold(channel, channel.stored())
         store.hidden += store.is_hidden(channel)
         if (key := self._space.disk_keys.of(channel)) is not None:
             self._space.cataloged += 1

@@ -6,13 +6,17 @@ channels to disk after an upgrade or a rule change, and discards expired XADD ID
 
 When disk space runs short, a sweep drops old messages early, but never from streams. The other channels share the part
 of `stored_max` that streams do not use. Dropping starts when the channels fill 15/16 of that part, which leaves time
-for a scan to finish before appends are rejected. Dropping stops when the channels are down to 7/8.
+for a scan to finish before appends are rejected. Dropping stops when the channels are down to 7/8. The largest
+tenants drop first, and none drops below its equal share. An app also drops what exceeds its own `storage`.
 """
 
 from __future__ import annotations
 
-from riverbus._native import Channel
+from riverbus import limits
+from riverbus._native import Account, Channel
 from riverbus.commands import StoredShare, Sweep
+from riverbus.core.model.rules import UNLIMITED
+from riverbus.core.model.shares import equal_share, fair_level
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.lifetime import make_implicit
@@ -25,13 +29,63 @@ def claimed_bytes(store: Store) -> int:
 
 
 def is_short(store: Store) -> bool:
-    """True if the shard is so short of disk space that channels other than streams must drop old messages."""
-    return store.cuttable_bytes > 0 and claimed_bytes(store) > store.stored_max
+    """True if some tenant's channels on disk, other than streams, must drop old messages."""
+    if not store.cuttable_bytes:
+        return False
+    is_full = claimed_bytes(store) > store.stored_max
+    if not is_full and not store.accounts.has_caps:
+        return False
+    accounts = [account for account in store.accounts.accounts() if account.disk_history]
+    return any(_is_over_cap(it) or (is_full and _beyond_share(store, it) > 0) for it in accounts)
 
 
-def excess_bytes(store: Store) -> int:
-    """Returns how many bytes disk channels must drop to fill only 7/8 of the space that streams leave them."""
-    return store.cuttable_bytes - max(0, store.stored_max - store.stored_bytes + store.cuttable_bytes) // 8 * 7
+def _excess_of_shard(store: Store) -> int:
+    """Returns how many bytes disk channels must drop to fill only 7/8 of the space that streams leave them.
+
+    If there are apps, the streams of one must leave the others a part, as in memory (model/reserves.py).
+    """
+    room = store.stored_max - store.stored_bytes + store.cuttable_bytes
+    least = store.stored_max // limits.RESERVE_PART if store.accounts.tenants.count > 1 else 0
+    return store.cuttable_bytes - max(least, room) // 8 * 7
+
+
+def _beyond_share(store: Store, account: Account) -> int:
+    """Returns how many bytes of the shard's excess a tenant may have to drop."""
+    tenants = store.accounts.tenants.count
+    protected = equal_share(store.stored_max, tenants) if tenants > 1 else 0
+    return min(_excess_of_shard(store), account.disk - protected)
+
+
+def _room_within_cap(account: Account) -> int:
+    return max(0, account.cap - account.untrimmable - account.history)
+
+
+def _is_over_cap(account: Account) -> bool:
+    return account.cap > 0 and account.disk_history > _room_within_cap(account)
+
+
+def _beyond_cap(account: Account) -> int:
+    return account.disk_history - _room_within_cap(account) // 8 * 7 if account.cap else 0
+
+
+def excess_bytes(store: Store, name: bytes) -> int:
+    """Returns the most bytes that the tenant of a disk channel must drop, for the shard's limit or its own."""
+    account = store.accounts.account_of(name, True)
+    return max(_beyond_share(store, account), _beyond_cap(account))
+
+
+def planned_cuts(store: Store) -> dict[int, int]:
+    """Returns how many bytes each tenant is to drop, by its number. The largest tenants shrink to one common size."""
+    accounts = [account for account in store.accounts.accounts() if account.disk_history]
+    level = UNLIMITED
+    if claimed_bytes(store) > store.stored_max:
+        room = sum(account.disk for account in accounts) - _excess_of_shard(store)
+        level = fair_level([(account.disk, account.disk_streams) for account in accounts], room)
+    cuts = {
+        it.number: max(min(it.disk - level, _beyond_share(store, it)), _beyond_cap(it) if _is_over_cap(it) else 0)
+        for it in accounts
+    }
+    return {number: size for number, size in cuts.items() if size > 0}
 
 
 def count_to_cut(store: Store, channel: Channel, cut_ms: int) -> int:
@@ -39,7 +93,7 @@ def count_to_cut(store: Store, channel: Channel, cut_ms: int) -> int:
 
     The leader has only estimated the time, so a cut stops earlier if it has freed enough.
     """
-    enough = -(-max(0, excess_bytes(store)) * channel.length // channel.stored())
+    enough = -(-max(0, excess_bytes(store, channel.name)) * channel.length // channel.stored())
     return min(enough, channel.count_below((cut_ms + 1, 0)))
 
 
@@ -101,7 +155,7 @@ def _trim(store: Store, channel: Channel, time_ms: int, room_ms: int) -> None:
     store.open(channel.name, time_ms)
     store.expire(channel, cut_ms)
     store.trim(channel, channel.length, channel.retained_bytes)
-    if room_ms and excess_bytes(store) > 0:
+    if room_ms and excess_bytes(store, channel.name) > 0:
         if count := count_to_cut(store, channel, room_ms):
             store.cut.disk += store.drop_messages(channel, count)
             store.cut.disk_ms = max(store.cut.disk_ms, channel.dropped_ms)

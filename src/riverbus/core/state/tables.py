@@ -151,6 +151,9 @@ class ShardTables(PublishTables):
             self.memory -= freed
             self.store.charge(-freed)
 
+    def on_tenants(self) -> None:
+        """Charges the rows of the tables to their new owners, after the shard's tenants have changed."""
+
     def recount(self) -> None:
         """Charges the store for the tables. It must be called after one of them has changed."""
         held = self.publish_keys.memory + self.sequences.memory + self.cursors.memory + self.presence.memory

@@ -58,7 +58,8 @@ def needs_rehearsal(space: Keyspace, transaction: Transaction) -> bool:
         if channel is not None and not channel.is_explicit:
             growth += channel.memory()
     may_exceed_memory = growth > 0 and store.explicit_bytes + growth > store.memory_max
-    if may_exceed_memory and not transaction.ignores_memory:
+    may_exceed_cap = store.accounts.has_caps and _may_exceed_cap(space, transaction, growth)
+    if (may_exceed_memory or may_exceed_cap) and not transaction.ignores_memory:
         return True
 
     may_have_many_producers = store.key_bytes + growth >= PRODUCER_COST * limits.IDMP_PRODUCERS_MAX
@@ -71,6 +72,13 @@ def needs_rehearsal(space: Keyspace, transaction: Transaction) -> bool:
     may_be_full = store.key_bytes + growth >= ELEMENT_COST_MIN * limits.COLLECTION_ELEMENTS_MAX
     may_limit_collections = (has_limit or may_be_full) and store.level >= COLLECTIONS
     return may_limit_collections and _has_large_collection(space, transaction, growth, may_pop=has_limit)
+
+
+def _may_exceed_cap(space: Keyspace, transaction: Transaction, growth: int) -> bool:
+    """True if an app that the transaction writes to might exceed its `storage`. Its history may become streams."""
+    names = {name for command in transaction.commands for name in touched_by(command)}
+    accounts = [space.store.accounts.account_of(name, on_disk) for name in names for on_disk in (False, True)]
+    return any(0 < account.cap < account.memory + account.disk + growth for account in accounts)
 
 
 def _may_refuse_a_producer(space: Keyspace, transaction: Transaction) -> bool:

@@ -16,7 +16,6 @@ Until every node has reported its configuration, each shard is limited to an equ
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections import Counter
 from collections.abc import Sequence
 from math import inf
@@ -28,6 +27,7 @@ from riverbus.core.consensus.shard import Shard
 from riverbus.core.loop.timers import Timers
 from riverbus.core.model.levels import SERVED_MIN
 from riverbus.core.model.rules import UNLIMITED, Rules, fitted_budget
+from riverbus.core.model.shares import fair_level
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.store import RANKED_FROM
 from riverbus.core.state.machine import StateMachine
@@ -46,14 +46,6 @@ class Share(NamedTuple):
     used: int
     kept: int  # the part of `used` that can't be dropped
     limit: int
-
-
-def fair_level(shards: Sequence[tuple[int, int]], room: int) -> int:
-    """Returns the highest limit with which all shards fit into `room`.
-
-    `shards`: what each holds, and what it can't drop.
-    """
-    return bisect_right(range(room + 1), room, key=lambda level: sum(max(k, min(u, level)) for u, k in shards)) - 1
 
 
 def new_limits(shares: Sequence[Share], led: Sequence[int], budget: int, margin: int = 0) -> dict[int, int]:
@@ -205,7 +197,7 @@ class Retention:
         for machine in machines:
             store = machine.store
             ranking = store.ranking
-            if filled > RANKED_FROM:
+            if filled > RANKED_FROM or store.accounts.has_caps:
                 ranking.cover(len(ranking.heaps) + step)
             elif ranking.heaps and max(filled, store.memory_bytes / store.memory_max) < 1 / 2:
                 ranking.release(step)

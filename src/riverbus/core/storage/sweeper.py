@@ -14,7 +14,8 @@ leader's term ends.
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import pairwise
 
 from riverbus import limits
@@ -29,7 +30,7 @@ from riverbus.core.loop.timers import Timers
 from riverbus.core.model.rules import DISK, MEMORY, UNLIMITED
 from riverbus.core.state.quarantine import Quarantine
 from riverbus.core.state.scanning import Page, Scanner
-from riverbus.core.state.sweeping import belongs_on_disk, excess_bytes, is_short
+from riverbus.core.state.sweeping import belongs_on_disk, excess_bytes, is_short, planned_cuts
 from riverbus.core.storage.history.repair import damage_of
 
 _HURRIED_STEP_S = 0.005
@@ -202,24 +203,34 @@ class _ShardSweeper:
 
     # --- disk channels ------------------------------------------------------------------------------------------------
 
-    def _scan(self, picks: Callable[[Channel, int], bool], room_ms: int = 0) -> Task[None]:
-        """Sweeps the streams that FLUSHALL or FLUSHDB has deleted, and the other channels for which `picks` is true."""
+    def _scan(self, picks: Callable[[Channel, int], bool], cuts_ms: Mapping[int, int] | None = None) -> Task[None]:
+        """Sweeps the streams that FLUSHALL or FLUSHDB has deleted, and the other channels for which `picks` is true.
+
+        `cuts_ms` has the time up to which a tenant's channels are cut, by its number.
+        """
         store = self._store
         space = self._shard.replica.machine.keyspace
 
-        def take(page: Page) -> list[tuple[bytes, ...]]:
+        def take(page: Page) -> list[Sweep]:
             channels = [it for it in page.channels() if it.is_on_disk]
             now_ms = self._now_ms
             self._node.scanned += len(channels)
-            return [*_batches(it for it in channels if (store.is_deleted(it) if it.is_explicit else picks(it, now_ms)))]
+            by_cut = defaultdict[int, list[Channel]](list)
+            for channel in channels:
+                if store.is_deleted(channel) if channel.is_explicit else picks(channel, now_ms):
+                    by_cut[cuts_ms.get(self._tenant_of(channel), 0) if cuts_ms else 0].append(channel)
+            return [Sweep(names, cut_ms) for cut_ms, picked in by_cut.items() for names in _batches(picked)]
 
         scanner = Scanner(lambda: space, take)
         while scanner.has_more and (store.has_deleted or store.cuttable_bytes):
-            for names in (yield from scanner.next_page(limits.SWEEP_NAMES_MAX)):
-                yield from self._carry_out(Sweep(names, room_ms))
+            for sweep in (yield from scanner.next_page(limits.SWEEP_NAMES_MAX)):
+                yield from self._carry_out(sweep)
 
-    def _tidy(self, ages: Ages | None = None) -> Task[None]:
-        """Sweeps the disk channels that hold more than their rules allow. `ages` gets all that are no streams."""
+    def _tenant_of(self, channel: Channel) -> int:
+        return self._store.accounts.number_of(channel.name, True)
+
+    def _tidy(self, ages: defaultdict[int, Ages] | None = None) -> Task[None]:
+        """Sweeps the disk channels that hold more than their rules allow. `ages` gets all but streams, by tenant."""
         store = self._store
         replica = self._shard.replica
         if store.past_cuts.changes and store.past_cuts.changes[-1].time_ms == replica.machine.time_ms:
@@ -238,7 +249,7 @@ class _ShardSweeper:
             expiry_ms = now_ms if is_due else store.restore_gaps.due_ms(_oldest_ms(channel), age_ms)
             due_ms = min(due_ms, expiry_ms + age_ms // _SLACK_PARTS)
             if ages is not None:
-                ages.add(_oldest_ms(channel), channel.last_ms, channel.stored())
+                ages[self._tenant_of(channel)].add(_oldest_ms(channel), channel.last_ms, channel.stored())
             return is_due
 
         yield from self._scan(picks)
@@ -266,14 +277,19 @@ class _ShardSweeper:
         One scan frees what nobody misses, and finds how far history must be cut. A second one cuts.
         """
         store = self._store
-        ages = Ages(self._now_ms)
+        ages = defaultdict[int, Ages](partial(Ages, self._now_ms))
         began = self._node.timers.now
         yield from self._tidy(ages)
         if store.has_deleted or not is_short(store):
             return
         self._is_urgent = True
-        room_ms = ages.cut_ms(excess_bytes(store))
-        yield from self._scan(lambda channel, _: _oldest_ms(channel) <= room_ms and excess_bytes(store) > 0, room_ms)
+        cuts_ms = {tenant: ages[tenant].cut_ms(size) for tenant, size in planned_cuts(store).items()}
+
+        def picks(channel: Channel, _: int) -> bool:
+            is_old = _oldest_ms(channel) <= cuts_ms.get(self._tenant_of(channel), -1)
+            return is_old and excess_bytes(store, channel.name) > 0
+
+        yield from self._scan(picks, cuts_ms)
         if store.cuttable_bytes < store.stored_bytes // _SLACK_PARTS:  # nearly all is streams: scans gain little
             self._rest(min(_REST_AFTER_FAILURE_S, self._node.timers.now - began))
 

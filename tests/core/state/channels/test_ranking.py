@@ -125,7 +125,7 @@ def test_replicas_drop_the_same_whenever_they_build_their_ranking(seed):
         else:
             shard.apply(batch(dice.choices(range(dice.choice([3, 100])), k=10), size))
         ranked = (channel for channel in shard.machine.store if not channel.is_explicit)
-        assert shard.machine.store.ranking.first() is min(ranked, key=rank_of, default=None)
+        assert shard.machine.store.ranking.first(0) is min(ranked, key=rank_of, default=None)
         other.apply(other.applied_index + 1, shard.entries[-1])
         assert other.running_hash == shard.machine.running_hash
         if dice.random() < 0.1:

@@ -7,7 +7,7 @@ import pytest
 from riverbus import commands as c
 from riverbus._native import Volume
 from riverbus.core.model.rules import ChannelRule, Rules
-from riverbus.core.state.replies import STORED_FULL
+from riverbus.core.model.shortages import STORED_FULL
 from tests.core.state.dumps.samples import SAMPLES, stored_payloads
 from tests.core.state.dumps.test_unpacking import node, payload_of, unpacked
 from tests.core.state.shard import Shard, body

@@ -8,12 +8,13 @@ from riverbus._native import Volume
 from riverbus.commands.fields import encode_fields
 from riverbus.core.model.levels import HTTP_STREAMS, LEVEL
 from riverbus.core.model.rules import ChannelRule, Rules
+from riverbus.core.model.shortages import OUT_OF_MEMORY, STORED_FULL
 from riverbus.core.state.backup import slices_of
 from riverbus.core.state.entries import DamagedEntry, encode_batch, encode_entry
 from riverbus.core.state.keys.key import HttpState
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import refusal_at
-from riverbus.core.state.replies import OUT_OF_MEMORY, STORED_FULL, STREAM_CLOSED
+from riverbus.core.state.replies import STREAM_CLOSED
 from riverbus.core.state.restore import fed_with
 from riverbus.messages import XADD, MessageId, NotAccepted
 from tests.core.state.batches import decode_command, encode_command

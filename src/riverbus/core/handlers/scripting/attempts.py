@@ -36,6 +36,7 @@ from riverbus.core.loop.permits import Permit
 from riverbus.core.loop.steps import Made, Steps, Task
 from riverbus.core.model import refusals
 from riverbus.core.model.known_scripts import SCRIPTS_SHARD
+from riverbus.core.model.shortages import OUT_OF_MEMORY
 from riverbus.core.ports.interfaces import Script, ScriptAborted
 from riverbus.core.sessions.session import Session
 from riverbus.core.state.drafts.draft import Draft
@@ -44,7 +45,7 @@ from riverbus.core.state.drafts.stamps import Stamps
 from riverbus.core.state.execute import ON_STREAMS, ON_VALUES, WRITES
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.replies import OUT_OF_MEMORY, STREAM_CLOSED, Outcome
+from riverbus.core.state.replies import STREAM_CLOSED, Outcome
 from riverbus.messages import ErrorReply, MessageId, Reply
 
 _SMALL_PART = 16  # an attempt needs no permit for this part of the request budget

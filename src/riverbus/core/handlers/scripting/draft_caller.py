@@ -93,7 +93,7 @@ class DraftCaller(ScriptCaller):
                 draft.publish(command)
             else:
                 draft.run(command, touched_by(command))
-        if draft.store.cut.refused or draft.store.disk_refusals:  # a smaller copy of a stream frees less
+        if draft.store.shortage is not None:  # a smaller copy of a stream frees less
             raise UndoFailed
         self._registry.queue.spend(limits.WORK_US * draft.work)
         draft.work += old.work  # so a draft is soon full if many scripts are undone

@@ -196,7 +196,7 @@ class _DraftRun:
             if caller.rights is not None and not self._is_clear(step):
                 raise SentBack("slow path")
             data = encoder.encode_within(caller.run_step(step), draft.reply_max)
-            lacks_room = draft.store.cut.refused or draft.store.disk_refusals
+            lacks_room = draft.store.shortage is not None
             if data is None or draft.refusal is not None or draft.work > draft.work_max or lacks_room:
                 raise SentBack("slow path")
             if may_defer and len(data) > size_of(step) + limits.LOGGED_REPLY_BYTES:
@@ -317,7 +317,7 @@ class _DraftRun:
             reply = yield from interpreter.run(script, caller)
             data = _encoded(reply) if isinstance(reply, ErrorReply) else reply.data
             exceeds_draft = draft.work > draft.work_max or len(data) > limits.DRAFT_BYTES
-            lacks_room = draft.store.cut.refused or draft.store.disk_refusals
+            lacks_room = draft.store.shortage is not None
             is_too_new = draft.store.level < LEVEL and refusal_at(draft.store.level, *draft.effects[kept:]) is not None
             if draft.refusal is not None or exceeds_draft or lacks_room or is_too_new:
                 raise SentBack("slow path")

@@ -14,9 +14,11 @@ from riverbus.commands.bounds import Count
 from riverbus.core.model.clock_steps import NO_STEPS
 from riverbus.core.model.levels import APART_BY_DEFAULT
 from riverbus.core.model.rules import APART, DISK, MEMORY, UNLIMITED
+from riverbus.core.model.shortages import Lack, Shortage
 from riverbus.core.model.slots import PARTITIONS
+from riverbus.core.state.accounts import Accounts, Usage
 from riverbus.core.state.channels.windows import RestoreGaps, Window
-from riverbus.messages import MessageId
+from riverbus.messages import ErrorReply, MessageId
 
 
 class DatabaseFlush(msgspec.Struct, array_like=True, gc=False):
@@ -53,6 +55,7 @@ class BaseStore(ChannelStore, ABC):
 
     __slots__ = ("__dict__", "clock", "database_flushes", "hidden")  # every command reads these, and slots are faster
     level = cast("int", _Level())  # of the shard's log
+    accounts: Accounts
 
     def __init__(self, volume: Volume, partitions: list[dict[bytes, Channel]], restore_gaps: RestoreGaps) -> None:
         self.volume = volume
@@ -66,6 +69,7 @@ class BaseStore(ChannelStore, ABC):
         self.hidden = 0  # streams in the catalog that FLUSHALL has deleted, and no sweep has freed yet
         self.database_flushes: dict[int, DatabaseFlush] = {}  # by database
         self.disk_refusals = 0  # appends refused at `stored_max`; not replicated
+        self.shortage: Shortage | None = None  # why the last write was refused; not replicated
         self.shared_index = 0  # of the last entry that gave the messages of a channel a key; not replicated
         self.searched = OrderedDict[tuple[bytes, int], tuple[int, MessageId]]()  # see keys/mixed_logs.py
 
@@ -157,10 +161,27 @@ class BaseStore(ChannelStore, ABC):
 
     def set_explicit(self, channel: Channel, is_explicit: bool) -> None:
         """Sets whether a channel is a stream, and updates the shard's counts of the bytes that it may evict."""
-        sign = is_explicit - channel.is_explicit
-        self.explicit_bytes += sign * channel.memory()
-        self.cuttable_bytes -= sign * channel.stored()
+        size = channel.memory() + channel.stored()
+        self.hold(channel, -size)
         channel.is_explicit = is_explicit
+        self.hold(channel, size)
+
+    def hold_whole(self, channel: Channel, sign: int) -> None:
+        """Adds all memory or disk space of a channel to the counts of the shard and its tenant, or subtracts it."""
+        self.hold(channel, sign * (channel.memory() + channel.stored()))
+
+    def refuse(self, shortage: Shortage) -> bool:
+        """Records why a write is refused, and returns False. The command then replies with `refusal`."""
+        self.shortage = shortage
+        self.cut.refused += shortage.lack is Lack.MEMORY
+        self.disk_refusals += shortage.lack is Lack.DISK
+        return False
+
+    @property
+    def refusal(self) -> ErrorReply:
+        """The error for the write that has just been refused."""
+        assert self.shortage is not None
+        return self.shortage.reply
 
     def fill(self, stream: Channel, source: Channel) -> None:
         """Gives an empty stream the messages of a memory channel that is in no store, without copying them."""
@@ -174,11 +195,11 @@ class BaseStore(ChannelStore, ABC):
         self.messages += stream.length
         self.bytes += stream.retained_bytes
         if not stream.is_on_disk:
-            self.charge(growth)
+            self.hold(stream, growth)
             return
         self.disk_messages += stream.length
         self.disk_bytes += stream.retained_bytes
-        self.stored_bytes += stream.stored() - empty_stored
+        self.hold(stream, stream.stored() - empty_stored)
         self.resident_bytes += growth
         self.unflushed_bytes += growth
 
@@ -198,6 +219,16 @@ class BaseStore(ChannelStore, ABC):
     @abstractmethod
     def disk_archive(self) -> Archive:
         """Where disk channels have their messages."""
+
+    @property
+    @abstractmethod
+    def growth(self) -> Usage:
+        """What has been written here, but is not in `accounts`."""
+
+    @property
+    @abstractmethod
+    def memory_budget(self) -> int:
+        """The memory of which the tenants get equal shares."""
 
     @abstractmethod
     def window_for(self, name: bytes) -> Window:

@@ -128,8 +128,7 @@ class Catalog:
         self.channels += 1
         if self.vacancies.masks:
             self.vacancies.on_new_channel(channel.name)
-        store.stored_bytes += channel.stored()
-        store.cuttable_bytes += 0 if channel.is_explicit else channel.stored()
+        store.hold(channel, channel.stored())
         store.disk_messages += channel.length
         store.disk_bytes += channel.retained_bytes
         store.unflushed_bytes += channel.retained_bytes
@@ -139,8 +138,7 @@ class Catalog:
         self.mark(channel.name)
         self._put(channel.name, None)
         self.channels -= 1
-        self.store.stored_bytes -= channel.stored()
-        self.store.cuttable_bytes -= channel.stored()
+        self.store.hold(channel, -channel.stored())
         channel.set_archive(None)
 
     # --- residency ----------------------------------------------------------------------------------------------------
@@ -184,12 +182,13 @@ class Catalog:
         self.keys.on_loaded(channel := self.adopt(name, record))
         return channel
 
-    def scan(self, start: int, stop: int) -> Iterator[Channel]:
+    def scan(self, start: int, stop: int, is_wanted: Callable[[bytes], bool] = lambda _: True) -> Iterator[Channel]:
         """Yields the channels of some partitions. Those that are not resident are copies, which must not be changed."""
         store = self.store
         records = self.archive.records(start, stop) if store.absent else []
-        copies = self.copies(records)
-        yield from [each for table in (store.resident or [])[start:stop] for each in table.values() if each is not None]
+        copies = self.copies([record for record in records if is_wanted(record[0])])
+        resident = [each for table in (store.resident or [])[start:stop] for each in table.values()]
+        yield from [each for each in resident if each is not None and is_wanted(each.name)]
         yield from copies
 
     def copies(self, records: Records) -> list[Channel]:

@@ -10,7 +10,8 @@ newest message in each channel's oldest chunk, and the sweep frees expired chunk
 may be too low but never too high, and is corrected only when it reaches the top. Appending to a busy channel therefore
 costs no heap operation. Disk channels are in no heap, and catalog.py manages them.
 
-*Memory.* If the shard exceeds its memory limit, the largest channels lose their oldest chunks (ranking.py).
+*Memory.* If the shard exceeds its memory limit, the largest channels of the largest tenant lose their oldest chunks
+(accounts.py, ranking.py). So do those of an app that exceeds its `storage`.
 
 *Rules.* A change of rules retires all windows, and later entries gradually migrate the channels to the new windows.
 
@@ -20,20 +21,23 @@ whether it missed messages. The oldest tombstones are eventually dropped, and `f
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from heapq import heappush
 from typing import Any, Protocol
 from zlib import crc32
 
-from riverbus._native import CHANNEL_COST, CHUNK_COST, Archive, Channel, GlobIndex, NotYet, Volume
+from riverbus._native import CHANNEL_COST, CHUNK_COST, Account, Archive, Channel, GlobIndex, NotYet, Volume
 from riverbus.commands import APART_PREFIX, Sweep
 from riverbus.core.loop.cold_reads import Gate, Midway
 from riverbus.core.model.levels import LARGEST_FIRST, SHARED_TOMBSTONES
 from riverbus.core.model.long_names import weight_of
 from riverbus.core.model.reserves import reserve_of
 from riverbus.core.model.rules import APART, MEMORY, UNLIMITED, Rules
+from riverbus.core.model.shortages import Shortage
 from riverbus.core.model.slots import PARTITIONS
+from riverbus.core.state.accounts import Accounts, Usage
 from riverbus.core.state.channels.base import BaseStore
 from riverbus.core.state.channels.catalog import Catalog
 from riverbus.core.state.channels.channel import check_invariants, last_id_without_key
@@ -51,6 +55,7 @@ MIGRATE_STEPS = 256
 CHUNKS_PER_STEP = 64  # the sweep drops at most this many chunks of one channel at a time
 CHUNKS_PER_ENTRY = 1024  # a sweep or migration stops after this many chunks, and the next entry continues
 FREED_PER_ENTRY = 256  # the minimum number of dropped chunks that one entry returns to the allocator
+_NO_GROWTH = Usage()
 
 
 class Snapshot(Protocol):
@@ -77,11 +82,13 @@ class Store(BaseStore):
         self.catalog = Catalog(self, Archive(volume or Volume.in_memory(0)))
         self.rules = rules  # for `on_level`
         super().__init__(self.catalog.archive.volume, [{} for _ in range(PARTITIONS)], RestoreGaps())
+        self.accounts = self.ledger = Accounts()
+        self.refusals = Counter[Shortage]()  # not replicated
         self.gate = Gate()
         self.past_cuts = PastCuts()
         self.stored_budget = 0  # the disk limit for all shards together; `stored_max` is this shard's quota
         self.last_sweep = Sweep()  # the most recent sweep that had names to process; not replicated
-        self.ranking = Ranking(self.partitions)
+        self.ranking = Ranking(self.partitions, self.accounts.number_of)
         self._evict_steps = EVICT_STEPS  # the limit for the entry that is being applied
         self.channels = 0
         self.share = 0  # the shard's memory quota as set by the leader; if 0, the rules determine the limit
@@ -213,7 +220,7 @@ class Store(BaseStore):
     def _insert(self, channel: Channel) -> None:
         name = channel.name
         self.partitions[crc32(name) % PARTITIONS][name] = channel
-        self.memory_bytes += CHANNEL_COST + len(name)
+        self.hold(channel, CHANNEL_COST + len(name))
         if self.ranking.heaps:
             self.ranking.changed.add(name)
 
@@ -228,7 +235,7 @@ class Store(BaseStore):
         self.preserve(old)
         if old.home is not None:
             old.home.remove(old)
-        self._hold(old, -old.memory())
+        self.hold(old, -old.memory())
         del self.partitions[crc32(old.name) % PARTITIONS][old.name]
         channel = Channel(old.queued, old.name, self.window_for(old.name), None, self.epoch, ID_MIN)
         channel.take_messages(old)
@@ -252,7 +259,7 @@ class Store(BaseStore):
         """Drops an idle channel and all its messages. A tombstone keeps the channel's last ID for a while."""
         assert not channel.is_explicit
         self.discard(channel)
-        self.memory_bytes -= CHANNEL_COST + len(channel.name)
+        self.hold(channel, -CHANNEL_COST - len(channel.name))
         del self.partitions[crc32(channel.name) % PARTITIONS][channel.name]
         self.channels -= 1
         self.tombstones.add(channel.name, channel.last_ms << 64 | channel.last_seq)
@@ -270,7 +277,7 @@ class Store(BaseStore):
         self.channels += 1
         self.messages += channel.length
         self.bytes += channel.retained_bytes
-        self._hold(channel, CHANNEL_COST + len(channel.name) + len(channel.tail))
+        self.hold(channel, CHANNEL_COST + len(channel.name) + len(channel.tail))
         if channel.home is not None:
             self.enqueue(channel, channel.home)
         if self.ranking.heaps:
@@ -281,13 +288,7 @@ class Store(BaseStore):
         if channel.chunks is None:
             channel.chunks = []
         channel.chunks.append(chunk)
-        self._hold(channel, len(chunk) + CHUNK_COST)
-
-    def _hold(self, channel: Channel, memory: int) -> None:
-        """Adds `memory`, which may be negative, to the shard's memory use on behalf of a channel."""
-        self.memory_bytes += memory
-        if channel.is_explicit:
-            self.explicit_bytes += memory
+        self.hold(channel, len(chunk) + CHUNK_COST)
 
     def dropped_id(self, log_name: bytes) -> MessageId:
         """Returns the ID of the last message that a log has dropped, or 0-0 if the log has no state and no
@@ -332,15 +333,37 @@ class Store(BaseStore):
         return reserve_of(self.rules.shard_bytes_max, self.level)
 
     @property
+    def growth(self) -> Usage:
+        return _NO_GROWTH
+
+    @property
+    def memory_budget(self) -> int:
+        """The shard's quota, or its equal part of the node's memory if other shards have left it less."""
+        return max(self.memory_max, self.rules.shard_bytes_max)
+
+    def refuse(self, shortage: Shortage) -> bool:
+        self.refusals[shortage] += 1
+        return super().refuse(shortage)
+
+    @property
     def history_ceiling(self) -> int:
         """The value of `memory_bytes` above which messages are evicted from channels."""
         return max(self.memory_max, self.explicit_bytes + self.reserve)
 
     @property
     def budgeted_bytes(self) -> int:
-        """`memory_bytes`, excluding the history that is retained only because of the history reserve."""
-        in_reserve = min(self.memory_bytes, self.history_ceiling) - max(self.memory_max, self.explicit_bytes)
+        """`memory_bytes`, excluding the history that only the history reserve or an equal share keeps."""
+        kept = self.history_ceiling if self._to_trim() is not None else self.memory_bytes
+        in_reserve = min(self.memory_bytes, kept) - max(self.memory_max, self.explicit_bytes)
         return self.memory_bytes - max(0, in_reserve)
+
+    def _to_trim(self) -> Account | None:
+        """Returns the tenant that must lose history next, because of its own `storage` or the shard's memory."""
+        accounts = self.accounts
+        if accounts.has_caps and (over_cap := accounts.first_over_cap()) is not None:
+            return over_cap
+        is_short = self.memory_bytes > self.memory_max and self.memory_bytes > self.history_ceiling
+        return accounts.to_trim(self.memory_max) if is_short else None
 
     def expire_due(self, time_ms: int) -> None:
         """Frees a bounded amount of the messages that are too old, or that new rules no longer retain."""
@@ -355,7 +378,7 @@ class Store(BaseStore):
         """
         if self.ranking.changed:
             self.ranking.catch_up()
-        if self.memory_bytes > RANKED_FROM * self.memory_max:
+        if self.memory_bytes > RANKED_FROM * self.memory_max or self.accounts.has_caps:
             if self.level >= LARGEST_FIRST:
                 self.prepare_ranking(self.memory_bytes)
                 self._evict_largest(self._evict_steps, memory_before)
@@ -449,28 +472,35 @@ class Store(BaseStore):
             self.push(channel, window)
 
     def _evict_largest(self, steps: int, memory_before: int) -> None:
-        """Drops the oldest chunks of the largest channels while the shard is over its limit. Streams are never evicted.
+        """Drops the oldest chunks of the largest channels for as long as a tenant must lose history.
 
         `steps` is counted down only after the entry has freed as much as it added, so that eviction keeps up with any
         publish rate.
         """
-        cut, before = self.cut, self.dropped
-        ceiling = self.history_ceiling
-        while steps and self.memory_bytes > ceiling and (channel := self.ranking.first()) is not None:
-            self.preserve(channel)
-            rank = rank_of(channel)
-            while steps and self.memory_bytes > ceiling and rank_of(channel) == rank:
-                if self.memory_bytes <= memory_before:
-                    steps -= 1
-                if channel.length:
-                    cut.memory_ms = max(cut.memory_ms, channel.key())
-                if not channel.has_chunks:
-                    assert channel.home is not None
-                    channel.home.remove(channel)
-                    self.forget(channel)
-                    break
+        cut = self.cut
+        channel, rank = None, b""
+        while steps and (account := self._to_trim()) is not None:
+            if channel is None or rank_of(channel) != rank or self.accounts.number_of(channel.name) != account.number:
+                channel = self.ranking.first(account.number)
+                assert channel is not None
+                self.preserve(channel)
+                rank = rank_of(channel)
+            steps -= self.memory_bytes <= memory_before
+            is_short = self.memory_bytes > self.history_ceiling  # otherwise only the app's own limit is exceeded
+            if channel.length and is_short:
+                cut.memory_ms = max(cut.memory_ms, channel.key())
+            before = self.dropped
+            if channel.has_chunks:
                 self.drop_chunk(channel)
-        cut.memory += self.dropped - before
+            else:
+                assert channel.home is not None
+                channel.home.remove(channel)
+                self.forget(channel)
+                channel = None
+            if is_short:
+                cut.memory += self.dropped - before
+            else:
+                cut.bytes += self.dropped - before
 
     def _evict_oldest(self, steps: int) -> None:
         """Drops the shard's oldest chunks while it is over its limit. Used only below format version LARGEST_FIRST."""
@@ -497,8 +527,8 @@ class Store(BaseStore):
         """Returns the time from which an empty entry would free something: `time_ms` means now, and None means
         never.
         """
-        over = self.memory_bytes > self.memory_max and self.memory_bytes > self.history_ceiling
-        if self.retired or self.garbage or over:
+        may_be_over = self.memory_bytes > self.memory_max or self.accounts.has_caps
+        if self.retired or self.garbage or (may_be_over and self._to_trim() is not None):
             return time_ms
         return self.due_ms if self.due_ms < UNLIMITED else None
 

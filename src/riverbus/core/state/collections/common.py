@@ -105,8 +105,8 @@ def for_adding(
             space.touch(key)
         if len(key.items) >= limits.COLLECTION_ELEMENTS_MAX:
             return replies.TOO_MANY_ELEMENTS
-    if memory > store.room and not space.admits(memory):
-        return replies.OUT_OF_MEMORY
+    if not (store.fits(name, memory) or space.admits(name, memory)):
+        return space.store.refusal
     return key
 
 
@@ -125,7 +125,7 @@ def changed(space: BaseKeyspace, key: CollectionKey, event: str) -> None:
     space.entry.digest += items.digest
     if growth := items.memory - key.charged:
         key.charged += growth
-        space.store.charge_keys(growth)
+        space.store.charge_keys(key.name, growth)
     if space.entry.wants_events:
         space.event(key.event_class, event, key.name)
     if not items:
@@ -141,8 +141,8 @@ def store(space: BaseKeyspace, name: bytes, kind: type[CollectionKey], items: It
         return 0
     old = space.take(name)
     growth = COLLECTION_COST + len(name) + items.memory - (0 if old is None or type(old) is StreamKey else old.memory)
-    if growth > 0 and not space.admits(growth):
-        return replies.OUT_OF_MEMORY
+    if growth > 0 and not space.admits(name, growth):
+        return space.store.refusal
     key = kind(name, space.store.epoch, space.entry.index, items)
     if old is None:
         space.add(key)

@@ -106,8 +106,8 @@ def lset(space: BaseKeyspace, command: LSet) -> Reply:
     if (at := _index(key.items, command.position)) is None:
         return _OUT_OF_RANGE
     growth = len(command.element) - key.items.measure(at, at + 1, 1)[1]
-    if growth > 0 and not space.admits(growth):
-        return replies.OUT_OF_MEMORY
+    if growth > 0 and not space.admits(key.name, growth):
+        return space.store.refusal
     key.items.set(at, command.element)
     common.changed(space, key, "lset")
     return OK

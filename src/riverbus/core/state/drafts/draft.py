@@ -59,7 +59,7 @@ class Draft(BaseKeyspace):
     """A keyspace with copies of a few names, on which commands run without changing the shard.
 
     It copies none of a shard's tables, so it costs a few microseconds.
-    Memory has no limit, unless `limit_memory` is called. `source_of` finds the shard of a name, if there are several.
+    Memory has no limit before `store.take_limits`. `source_of` finds the shard of a name, if there are several.
     """
 
     __slots__ = (
@@ -79,6 +79,7 @@ class Draft(BaseKeyspace):
         "messages",
         "originals",
         "outcome",
+        "overdraws_caps",
         "refusal",
         "reply_max",
         "size",
@@ -108,6 +109,7 @@ class Draft(BaseKeyspace):
         self.reply_max = UNLIMITED  # the bytes of a read's reply, if memory allows fewer than a client may get
         self.freeable: Iterator[int] = iter(())  # memory of flushed keys without a copy, counted when a write needs it
         self.bytes_before_script = 0  # the memory in use when a script began, while it may still get an overdraft
+        self.overdraws_caps = False
         self.stream_ceiling = 0  # only a rehearsal has one: in a leader's draft, it would change with each script
         self.refusal: ErrorReply | None = None  # the first limit that one of them has met
         self.effects: list[AnyCommand] = []  # all writes. Even one that fails may have freed an expired key
@@ -128,12 +130,6 @@ class Draft(BaseKeyspace):
         self._real = real
         self.store = DraftStore(real.store)
         self.entry.time_ms = time_ms
-
-    def limit_memory(self) -> None:
-        """Leaves further writes as much memory and disk space as the shard has."""
-        store, real = self.store, self._real.store
-        store.memory_max, store.explicit_bytes = real.memory_max, real.explicit_bytes
-        store.stored_max, store.stored_bytes = real.stored_max, real.stored_bytes
 
     # --- the commands of scripts --------------------------------------------------------------------------------------
 
@@ -419,7 +415,7 @@ class Draft(BaseKeyspace):
         is_cataloged = type(key) is StreamKey and key.is_on_disk and self._enters_catalog(key)
         if not is_cataloged:
             self._keys[key.name] = key
-            self.store.charge_keys(key.memory)
+            self.store.charge_keys(key.name, key.memory)
         self.count += 1
         if is_new:
             key.used_at = self.uses.clock.now
@@ -430,7 +426,7 @@ class Draft(BaseKeyspace):
         was_cataloged = type(key) is StreamKey and key.is_on_disk and self._leaves_catalog(key)
         if not was_cataloged:
             del self._keys[key.name]
-            self.store.charge_keys(-key.memory)
+            self.store.charge_keys(key.name, -key.memory)
         self.count -= 1
         self.deleted[key.name] = key.version
         if self.others:
@@ -472,13 +468,23 @@ class Draft(BaseKeyspace):
         store.memory_max = min(max(store.memory_max, wanted), self.overdraft_ceiling)
         self.bytes_before_script = 0
 
+    def _ceiling_of(self, cap: int) -> int:
+        """Returns an app's `storage` with the same overdraft, so that the app can drain a queue that has filled it."""
+        has_freed = self.bytes_before_script > self.store.explicit_bytes
+        self.overdraws_caps |= has_freed
+        return cap + cap // limits.OVERDRAFT_SHARE if self.overdraws_caps else cap
+
     @property
     def overdraft_ceiling(self) -> int:
-        """The most memory that any overdraft lets the shard use. Streams within their reserve take none of it."""
+        """The most memory that any overdraft lets the shard use.
+
+        Streams within their reserve take none of it, and neither do the tenants beside the largest one.
+        """
         memory_max = self.store.memory_max
         equal_part = self._real.store.rules.shard_bytes_max  # other shards may have left this one much less
         reserved = min(self._real.stream_bytes, self._real.store.reserve)
-        return memory_max + reserved + max(memory_max, equal_part) // limits.OVERDRAFT_SHARE
+        *others, _ = sorted([account.streams + account.keys for account in self._real.store.accounts.accounts()])
+        return memory_max + reserved + sum(others) + max(memory_max, equal_part) // limits.OVERDRAFT_SHARE
 
     def _file_on_disk(self, key: StreamKey, is_there: bool) -> None:
         """Adds a cataloged disk stream's key to the draft's keys, or removes it. A draft has no catalog."""

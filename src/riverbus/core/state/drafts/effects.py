@@ -33,7 +33,7 @@ def draft_of_entry(space: Keyspace, index: int, time_ms: int) -> Draft:
     draft = Draft(space)
     draft.entry.index, draft.entry.time_ms = index, time_ms
     draft.store.applies_rules = True
-    draft.limit_memory()
+    draft.store.take_limits()
     draft.store.memory_max -= min(space.promised_bytes, max(0, space.room))  # the effects overtake those writes
     return draft
 
@@ -112,7 +112,7 @@ def _install(draft: Draft, space: Keyspace) -> None:
 def _update(space: Keyspace, key: Key, copy: Any) -> None:
     """Gives a string or a collection the contents of its copy."""
     space.touch(key)
-    space.store.charge_keys(copy.memory - key.memory)
+    space.store.charge_keys(key.name, copy.memory - key.memory)
     if isinstance(key, StringKey):
         key.first, key.appended = copy.first, copy.appended
     elif isinstance(key, CollectionKey):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from riverbus._native import Archive, Channel
 from riverbus.commands import APART_PREFIX
 from riverbus.core.model.rules import UNLIMITED
+from riverbus.core.state.accounts import NO_ACCOUNTS, Usage
 from riverbus.core.state.channels.base import BaseStore
 from riverbus.core.state.channels.channel import last_id_without_key
 from riverbus.core.state.channels.store import Store
@@ -17,6 +18,8 @@ COPY_EPOCH = -1  # no shard has it, so whatever a copy shares with its original 
 class DraftStore(BaseStore):
     """Holds copies of channels. It asks the store that a name was borrowed from for its rule and its past."""
 
+    accounts = NO_ACCOUNTS
+
     def __init__(self, real: Store) -> None:
         super().__init__(real.volume, [{}], real.restore_gaps)
         self.sources: dict[bytes, Store] = {}  # by borrowed name
@@ -27,7 +30,25 @@ class DraftStore(BaseStore):
         self.clock = real.clock
         self.window_ms_max = real.window_ms_max
         self.archive = real.catalog.archive
+        self._real = real
         self.stored_max = UNLIMITED if real.stored_max else 0  # 0 means that nothing is kept on disk
+
+    def take_limits(self) -> None:
+        """Leaves further writes as much memory and disk space as the shard has, and as each of its tenants has."""
+        real = self._real
+        self.memory_max, self.explicit_bytes = real.memory_max, real.explicit_bytes
+        self.stored_max, self.stored_bytes = real.stored_max, real.stored_bytes
+        self.accounts = real.accounts
+        self.ledger.has_caps = real.accounts.has_caps
+
+    @property
+    def growth(self) -> Usage:
+        """The growth since `take_limits`. All of it counts for each tenant, because a draft keeps no accounts."""
+        return Usage(self.explicit_bytes - self._real.explicit_bytes, self.stored_bytes - self._real.stored_bytes)
+
+    @property
+    def memory_budget(self) -> int:
+        return self._real.memory_budget
 
     def window_for(self, name: bytes) -> Window:
         return self.sources[name].window_for(name)

@@ -71,8 +71,8 @@ def restore_by(
 def _store(space: BaseKeyspace, key: StringKey | CollectionKey) -> Key | ErrorReply:
     old = space.take(key.name)
     growth = key.memory - (0 if old is None or isinstance(old, StreamKey) else old.memory)
-    if growth > 0 and not space.admits(growth):
-        return replies.OUT_OF_MEMORY
+    if growth > 0 and not space.admits(key.name, growth):
+        return space.store.refusal
     if old is not None:
         space.remove(old)
     key.epoch = space.store.epoch

@@ -6,7 +6,6 @@ from functools import partial
 
 from riverbus.commands import RestoreStream
 from riverbus.core.loop.steps import whole
-from riverbus.core.state import replies
 from riverbus.core.state.dumps.building import StreamBuilder
 from riverbus.core.state.dumps.restoring import restore_by
 from riverbus.core.state.keys import stream_generations
@@ -50,9 +49,9 @@ def _lack_of_room(space: BaseKeyspace, built: StreamBuilder, old: Key | None) ->
     if not space.store.keeps_on_disk(name, True):
         growth += COST_MAX + len(name) + built.channel.memory()
         return lack_of_room(space, name, None, growth) if growth > 0 else None
-    if growth > 0 and not space.admits_stream(growth):
-        return replies.OUT_OF_MEMORY
-    return lack_of_room(space, name, None, 0)
+    if growth > 0 and not space.admits_stream(name, growth):
+        return space.store.refusal
+    return lack_of_room(space, name, None, built.channel.retained_bytes)
 
 
 def _freed_with(space: BaseKeyspace, key: Key | None) -> int:

@@ -16,6 +16,8 @@ from xxhash import xxh3_64_intdigest
 from riverbus._native import Channel
 from riverbus.commands import APART_PREFIX, Hook, split_name
 from riverbus.core.model.levels import ALL_OR_NOTHING, CLOCK_STEPS, HTTP_STREAMS, RESERVES, STAMPS
+from riverbus.core.model.shares import spare
+from riverbus.core.model.shortages import Lack, Shortage
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports.results import LEASE_NEWS
 from riverbus.core.state.channels.base import BaseStore
@@ -267,22 +269,60 @@ class BaseKeyspace(ABC):
         if self.entry.wants_events:
             self.entry.events.setdefault(self.store.operation, []).append((kind, event, name))
 
-    def admits(self, memory: int) -> bool:
-        """True if a write may take so much more memory.
+    def admits(self, name: bytes, memory: int) -> bool:
+        """True if a write to this name may take so much more memory. If not, it must reply with `store.refusal`.
 
-        Frequent commands skip this call if it fits into `store.room`.
+        Frequent commands skip this call if `store.fits` the write.
         """
-        if self.entry.is_admitted or self._reclaim(memory):
+        if self.entry.is_admitted:
             return True
         is_free = memory <= 0 and self.level >= RESERVES  # even if streams have overdrawn the shard
-        return is_free or self.store.cut.refuse()
+        return self._is_within_cap(name, memory) and (self._reclaim(memory) or is_free or self._has_share(name, memory))
 
-    def admits_stream(self, memory: int) -> bool:
-        """True if a stream may take so much more memory, for messages, groups, producers or its writer."""
-        if self.entry.is_admitted or self._reclaim(memory):
+    def admits_stream(self, name: bytes, memory: int) -> bool:
+        """Like `admits`, for the messages, groups, producers or writer of a stream."""
+        if self.entry.is_admitted:
+            return True
+        if not self._is_within_cap(name, memory):
+            return False
+        if self._reclaim(memory):
             return True
         fits_reserve = self.level >= RESERVES and self.store.explicit_bytes + memory <= self.stream_ceiling
-        return fits_reserve or self.store.cut.refuse()
+        return fits_reserve or self._has_share(name, memory)
+
+    def admits_on_disk(self, name: bytes, size: int) -> bool:
+        """Like `admits`, for an append to a log on disk. `size` is 0 for history, which a cap trims instead."""
+        store = self.store
+        if self.entry.is_admitted:
+            return True
+        if not self._is_within_cap(name, size, on_disk=True):
+            return False
+        if store.stored_bytes < store.stored_max:
+            return True
+        account = store.accounts.account_of(name, True)
+        held = account.disk + store.growth.disk
+        has_share = spare(held, store.stored_bytes, store.stored_max, store.accounts.tenants.count) > 0
+        return has_share or store.refuse(Shortage(store.accounts.app_of(account), Lack.DISK))
+
+    def _has_share(self, name: bytes, memory: int) -> bool:
+        """True if the name's tenant may take so much memory although the shard is full. Otherwise refuses the write."""
+        store = self.store
+        account = store.accounts.account_of(name)
+        held = account.streams + account.keys + store.growth.memory
+        room = spare(held, store.explicit_bytes, store.memory_budget, store.accounts.tenants.count)
+        return 0 < room >= memory or store.refuse(Shortage(store.accounts.app_of(account), Lack.MEMORY))
+
+    def _is_within_cap(self, name: bytes, size: int, on_disk: bool = False) -> bool:
+        """True unless so many more bytes would exceed the `storage` of the name's app. Then it refuses the write."""
+        accounts = self.store.accounts
+        if not accounts.has_caps or size <= 0 or not (account := accounts.account_of(name, on_disk)).cap:
+            return True
+        fits = account.untrimmable + sum(self.store.growth) + size <= self._ceiling_of(account.cap)
+        return fits or self.store.refuse(Shortage(accounts.app_of(account), Lack.STORAGE))
+
+    def _ceiling_of(self, cap: int) -> int:
+        """Returns the bytes that an app with this `storage` may reach."""
+        return cap
 
     def fits_in_place(self, key: Key | None, value: bytes) -> bool:
         """True if the value needs no more room than the string that it replaces. Then a full shard takes it, too."""
@@ -296,7 +336,7 @@ class BaseKeyspace(ABC):
             self.refile(key, memory)
             return
         key.memory += memory
-        self.store.charge_keys(memory)
+        self.store.charge_keys(key.name, memory)
         self.store.stream_key_bytes += memory
 
     def set_http(self, key: StreamKey, state: HttpState) -> None:
@@ -353,13 +393,13 @@ class BaseKeyspace(ABC):
         partition = self.partitions[crc32(key.name) % PARTITIONS]
         if not (key.is_on_disk and self._leaves_catalog(key)):
             del partition[key.name]
-            self.store.charge_keys(-key.memory)
+            self.store.charge_keys(key.name, -key.memory)
             self.store.stream_key_bytes -= key.memory
         key.is_on_disk, key.log_name = True, log_name or key.log_name
         key.memory += memory
         if not self._enters_catalog(key):
             partition[key.name] = key
-            self.store.charge_keys(key.memory)
+            self.store.charge_keys(key.name, key.memory)
             self.store.stream_key_bytes += key.memory
 
     def _enters_catalog(self, key: StreamKey) -> bool:
@@ -398,14 +438,14 @@ class BaseKeyspace(ABC):
         else:
             growth = KEY_COST + len(name) + len(value)
         memory = memory or growth
-        if memory > store.room and not (self.fits_in_place(key, value) or self.admits(memory)):
+        if not (store.fits(name, memory) or self.fits_in_place(key, value) or self.admits(name, memory)):
             return None
         if type(key) is StringKey:
             if key.epoch != store.epoch:
                 self.touch(key)
             key.version, key.first, key.appended = self.entry.index, value, ()
             if growth:
-                store.charge_keys(growth)
+                store.charge_keys(name, growth)
         elif key is None:
             key = self.new_string(name, value)
         else:
@@ -451,7 +491,9 @@ class BaseKeyspace(ABC):
         self.entry.has_flush = True
         self.count = 0
         self.others = {}
-        self.store.charge_keys(-self.store.key_bytes)
+        self.store.charge(-self.store.key_bytes)
+        self.store.key_bytes = 0
+        self.store.ledger.clear_keys()
         self.store.stream_key_bytes = 0
         self._expiries.clear()
         self.leases.clear()

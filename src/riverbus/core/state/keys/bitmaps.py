@@ -38,13 +38,13 @@ def _grown(space: BaseKeyspace, name: bytes, size: int) -> tuple[StringKey, bool
     if is_too_long(space, size):
         return replies.TOO_LONG
     growth = size if key is None else size - key.size
-    if not space.admits(growth + (KEY_COST + len(name) if key is None else 0)):
-        return replies.OUT_OF_MEMORY
+    if not space.admits(name, growth + (KEY_COST + len(name) if key is None else 0)):
+        return space.store.refusal
     space.work += growth // limits.COPIED_BYTES_OF_WRITE
     if key is None:
         return space.new_string(name, bytes(size)), True
     space.changed(key)
-    space.store.charge_keys(growth)
+    space.store.charge_keys(name, growth)
     key.append(bytes(growth))
     return key, True
 
@@ -106,7 +106,7 @@ def bitop(space: BaseKeyspace, command: BitOp) -> Reply:
     if not (value := combine_bits(command.operation, [source.value for source in sources])):
         delete_if_there(space, name)
     elif (key := space.put_string(name, space.take(name), value, "set")) is None:
-        return replies.OUT_OF_MEMORY
+        return space.store.refusal
     elif key.expire_ms != NO_EXPIRY:
         space.set_expiry(key, NO_EXPIRY)
     return len(value)

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import re
 from decimal import Context, Decimal
-from itertools import repeat
+from itertools import accumulate, repeat
 
 from msgspec.structs import replace
 
@@ -230,8 +230,8 @@ def copy(space: BaseKeyspace, command: commands.CopyKey) -> Reply:
         return replies.STREAM_NOT_COPIED
     twin = replace(key.frozen(), name=new_name, epoch=space.store.epoch, version=space.entry.index, queued_ms=NO_EXPIRY)
     growth = twin.memory - (0 if there is None or isinstance(there, StreamKey) else there.memory)
-    if growth > 0 and not space.admits(growth):
-        return replies.OUT_OF_MEMORY
+    if growth > 0 and not space.admits(new_name, growth):
+        return space.store.refusal
     if there is not None:
         space.remove(there)
     space.event("n", "new", new_name)
@@ -360,7 +360,7 @@ def set_(space: BaseKeyspace, command: commands.SetString) -> Reply:
     if keep_ttl and key is not None:
         expire_ms, is_absolute = key.expire_ms, key.is_dated
     if (key := space.put_string(name, key, value, "set", KEY_COST + len(name) + len(value))) is None:
-        return replies.OUT_OF_MEMORY
+        return space.store.refusal
     if expire_ms != key.expire_ms or is_absolute != key.is_dated:
         space.set_deadline(key, expire_ms, is_absolute)
     if space.entry.wants_events and ms is not None:
@@ -408,15 +408,25 @@ def mset(space: BaseKeyspace, command: commands.MSet) -> Reply:
     if command.command == "msetnx" and any(space.take(name) is not None for name in command.keys):
         return 0
     memory = sum(map(len, (*command.keys, *command.values))) + KEY_COST * len(command.keys)
-    if memory > space.store.room:
+    if memory > space.store.room or space.store.accounts.has_caps:
         replaced = map(space.see, command.keys, repeat(space.entry.time_ms - space.entry.lag_ms))
         adds_nothing = all(map(space.fits_in_place, replaced, command.values))
-        if not (adds_nothing and len(set(command.keys)) == len(command.keys)) and not space.admits(memory):
-            return replies.OUT_OF_MEMORY
+        if not (adds_nothing and len(set(command.keys)) == len(command.keys)) and not _admits_all(space, command):
+            return space.store.refusal
     space.work += len(command.keys)
     for name, value in zip(command.keys, command.values, strict=False):
         set_(space, commands.SetString(name, value))
     return 1 if command.command == "msetnx" else OK
+
+
+def _admits_all(space: BaseKeyspace, command: commands.MSet) -> bool:
+    """True if each tenant may take the memory of its own keys and of the earlier tenants' keys."""
+    by_tenant: dict[int, tuple[bytes, int]] = {}
+    for name, value in zip(command.keys, command.values, strict=False):
+        first, size = by_tenant.get(tenant := space.store.accounts.number_of(name), (name, 0))
+        by_tenant[tenant] = first, size + KEY_COST + len(name) + len(value)
+    names, sizes = zip(*by_tenant.values(), strict=True)
+    return all(map(space.admits, names, accumulate(sizes)))
 
 
 def increase(space: BaseKeyspace, command: commands.Increase) -> Reply:
@@ -431,7 +441,7 @@ def increase(space: BaseKeyspace, command: commands.Increase) -> Reply:
     value += command.by
     if not I64_MIN <= value <= I64_MAX:
         return replies.OVERFLOW
-    return value if space.put_string(command.key, key, b"%d" % value, "incrby") else replies.OUT_OF_MEMORY
+    return value if space.put_string(command.key, key, b"%d" % value, "incrby") else space.store.refusal
 
 
 def increase_float(space: BaseKeyspace, command: commands.IncreaseFloat) -> Reply:
@@ -441,7 +451,7 @@ def increase_float(space: BaseKeyspace, command: commands.IncreaseFloat) -> Repl
     terms = (b"0" if key is None else key.part(0, FLOAT_BYTES_MAX + 1), command.by)
     if not all(map(is_float, terms)) or (value := float_sum(*terms)) is None:
         return replies.NOT_A_FLOAT
-    return value if space.put_string(command.key, key, value, "incrbyfloat") else replies.OUT_OF_MEMORY
+    return value if space.put_string(command.key, key, value, "incrbyfloat") else space.store.refusal
 
 
 def is_too_long(space: BaseKeyspace, size: int) -> bool:
@@ -457,11 +467,11 @@ def append(space: BaseKeyspace, command: commands.Append) -> Reply:
     if is_too_long(space, size):
         return replies.TOO_LONG
     if key is None:
-        return size if space.put_string(command.key, None, command.value, "append") else replies.OUT_OF_MEMORY
-    if not space.admits(len(command.value)):
-        return replies.OUT_OF_MEMORY
+        return size if space.put_string(command.key, None, command.value, "append") else space.store.refusal
+    if not space.admits(command.key, len(command.value)):
+        return space.store.refusal
     space.changed(key)
-    space.store.charge_keys(len(command.value))
+    space.store.charge_keys(command.key, len(command.value))
     key.append(command.value)
     space.event("$", "append", command.key)
     return size

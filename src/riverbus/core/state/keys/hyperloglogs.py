@@ -41,7 +41,7 @@ def pfadd(space: BaseKeyspace, command: PfAdd) -> Reply:
         return _DAMAGED
     if value is None:
         return 0
-    return 1 if space.put_string(command.key, key, value, "pfadd") else replies.OUT_OF_MEMORY
+    return 1 if space.put_string(command.key, key, value, "pfadd") else space.store.refusal
 
 
 def pfmerge(space: BaseKeyspace, command: PfMerge) -> Reply:
@@ -53,7 +53,7 @@ def pfmerge(space: BaseKeyspace, command: PfMerge) -> Reply:
         value = hll_merge(None, values) if keys[0] is None else hll_merge(values[0], values[1:])
     except ValueError:
         return _DAMAGED
-    return OK if space.put_string(command.keys[0], keys[0], value, "pfadd") else replies.OUT_OF_MEMORY
+    return OK if space.put_string(command.keys[0], keys[0], value, "pfadd") else space.store.refusal
 
 
 def pfcount(space: BaseKeyspace, command: PfCount, now_ms: int) -> Reply:

@@ -250,7 +250,7 @@ class Keyspace(BaseKeyspace):
             partition = self.partitions[crc32(key.name) % PARTITIONS]
             assert key.name not in partition
             partition[key.name] = key
-            self.store.charge_keys(key.memory)
+            self.store.charge_keys(key.name, key.memory)
             if type(key) is StreamKey:
                 self.store.stream_key_bytes += key.memory
             elif self.evictable is not None:
@@ -269,7 +269,7 @@ class Keyspace(BaseKeyspace):
             self.touch(key)
         if not (type(key) is StreamKey and key.is_on_disk and self._leaves_catalog(key)):
             del self.partitions[crc32(key.name) % PARTITIONS][key.name]
-            self.store.charge_keys(-key.memory)
+            self.store.charge_keys(key.name, -key.memory)
             if type(key) is StreamKey:
                 self.store.stream_key_bytes -= key.memory
             elif self.evictable is not None:

@@ -62,4 +62,8 @@ def move(store: BaseStore, source: Channel, target: Channel) -> None:
     """Moves all messages of a stream to another one, which has none."""
     store.preserve(source)
     store.preserve(target)
+    for channel in (source, target):
+        store.hold_whole(channel, -1)
     target.take_messages(source)
+    for channel in (source, target):
+        store.hold_whole(channel, 1)

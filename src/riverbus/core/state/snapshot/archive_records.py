@@ -78,6 +78,7 @@ class ArchiveRestore:
         space.count = space.cataloged = totals.keys
         store.flushes, store.wipes, store.past_cuts = totals.flushes, totals.wipes, PastCuts(totals.past_cuts)
         store.stored_budget, store.cuttable_bytes = totals.stored_budget, totals.cuttable_bytes
+        store.accounts.set_disk([(totals.cuttable_bytes, totals.stored_bytes - totals.cuttable_bytes)])
         store.may_have_apart |= totals.may_have_apart
 
     def take_pinned(self, payload: bytes) -> Channel:

@@ -2,7 +2,7 @@
 
     slice  := u32 payload_bytes, u64 xxh3_64(payload), payload      the concatenated payloads form a stream of records
     record := u8 type, u32 bytes, ...                               a record may span slices
-    stream := HEAD, archive, SHARE?, RESTORE_GAPS?, TOMBSTONES*, (CHANNEL, CHUNK*)*, keyspace, START?, END
+    stream := HEAD, archive, ACCOUNTS?, SHARE?, RESTORE_GAPS?, TOMBSTONES*, (CHANNEL, CHUNK*)*, keyspace, START?, END
 
 HEAD contains the totals, and END contains a digest of all records. records.py defines `keyspace`. archive_records.py
 defines `archive`, which can be written only after a flush has finished. restore.py reads the format.
@@ -24,6 +24,7 @@ from struct import Struct
 from typing import Any, Protocol, TypeVar
 from zlib import crc32
 
+import msgspec
 from xxhash import xxh3_64_intdigest, xxh3_128
 
 from riverbus._native import Archive, Channel, Job
@@ -47,11 +48,12 @@ from riverbus.core.state.snapshot.records import (
 from riverbus.messages import ID_MIN
 
 MAGIC = b"RBUS\x02\x00\x00\x00"  # with the version of the format
+MAGIC_WITH_ACCOUNTS = b"RBUS\x03\x00\x00\x00"  # ACCOUNTS precedes CLUSTER, so this tells an older release instead
 MAGIC_WITHOUT_KEYS = b"RBUS\x01\x00\x00\x00"  # version 1 had no keyspace: still read
 FRAME = Struct("<IQ")
 RECORD = Struct("<BI")
 RECORD_HEAD, RECORD_TOMBSTONES, RECORD_CHANNEL, RECORD_CHUNK, RECORD_END = range(1, 6)
-RECORD_SHARE, RECORD_RESTORE_GAPS, RECORD_START = 6, 7, 10
+RECORD_SHARE, RECORD_RESTORE_GAPS, RECORD_START, RECORD_ACCOUNTS = 6, 7, 10, 11
 # Index, time, hash, floor; channels, messages, bytes, memory, explicit bytes, dropped messages; the size of the rules,
 # which follow. After them come the next rules, if a change waits.
 HEAD = Struct("<8sQQ16sQQQQQQQQI")
@@ -127,7 +129,8 @@ class SnapshotWriter:
         rules = rules_to_bytes(store.rules)
         fields = (applied_index, time_ms, running_hash, *store.floor, *counters, store.dropped, len(rules))
         next_rules = rules_to_bytes(store.next_rules) if store.next_rules is not None else b""
-        self._head = HEAD.pack(MAGIC, *fields) + rules + next_rules
+        self._accounts = store.accounts.frozen()
+        self._head = HEAD.pack(MAGIC if self._accounts is None else MAGIC_WITH_ACCOUNTS, *fields) + rules + next_rules
         self._tombstone_count = len(store.tombstones)
         self._tombstones = store.tombstones.frozen()
         self._share = store.share
@@ -251,6 +254,8 @@ class SnapshotWriter:
         yield _record(RECORD_HEAD, self._head)
         if self.archive is not None:
             yield from starmap(_record, archive_records(self.archive.manifest, self._totals, pinned))
+        if self._accounts is not None:
+            yield _record(RECORD_ACCOUNTS, msgspec.msgpack.encode(self._accounts))
         if self._share:
             yield _record(RECORD_SHARE, SHARE.pack(self._share))
         since = self._restore_gaps.due_since

@@ -21,6 +21,7 @@ from typing import NamedTuple
 from riverbus._native import Channel, Excerpt
 from riverbus.commands import BusAck
 from riverbus.core.loop.steps import Steps
+from riverbus.core.model.shares import equal_share
 from riverbus.core.state.channels import history
 from riverbus.core.state.channels.base import BaseStore
 from riverbus.core.state.channels.windows import Window
@@ -163,6 +164,13 @@ def _reason_to_drop(
     if channel.retained_bytes * (channel.length - behind) // channel.length - oldest.bytes >= window.bytes:
         return "bytes"
     # A full shard refuses new messages of streams, and nothing else makes room among them.
+    account = store.accounts.account_of(channel.name, channel.is_on_disk)
+    if account.cap and account.untrimmable + sum(store.growth) > account.cap // 2:
+        return "bytes"
     if channel.is_on_disk:
-        return "disk" if store.stored_bytes > store.stored_max // 8 * 7 else None
-    return "memory" if store.explicit_bytes > store.memory_max // 2 else None
+        lack, total, most = "disk", store.stored_bytes, store.stored_max // 8 * 7
+    else:
+        lack, total, most = "memory", store.explicit_bytes, store.memory_max // 2
+    held = account.disk + store.growth.disk if channel.is_on_disk else account.memory + store.growth.memory
+    tenants = store.accounts.tenants.count
+    return lack if total > most and (tenants == 1 or held > equal_share(most, tenants)) else None

@@ -242,8 +242,8 @@ def _duplicate_or_refusal(space: BaseKeyspace, key: StreamKey | None, producer: 
             return first.to_bytes()
         if not key.producers.has_room_for(producer, now_ms):
             return replies.TOO_MANY_PRODUCERS
-    if not space.admits_stream(COST_MAX):  # producers are kept in memory, even for a stream on disk
-        return replies.OUT_OF_MEMORY
+    if not space.admits_stream(command.key, COST_MAX):  # producers are kept in memory, even for a stream on disk
+        return space.store.refusal
     return None
 
 

@@ -28,7 +28,6 @@ from riverbus import limits
 from riverbus.commands import Expire, StreamProducer, StreamTake, StreamWrite
 from riverbus.commands import StreamVerdict as Verdict
 from riverbus.core.model.levels import EARLY_STOPS
-from riverbus.core.state import replies
 from riverbus.core.state.channels.history import Id
 from riverbus.core.state.keys import stream_generations
 from riverbus.core.state.keys.base import BaseKeyspace
@@ -121,8 +120,8 @@ def _lack_of_room(space: BaseKeyspace, name: bytes, writer: WriterState) -> Erro
     log = space.store.log_of(name)
     converted = 0 if log is None or log.is_explicit else log.memory()
     memory = COST_MAX + 2 * len(name) + OF_XADD.memory + writer.memory + writer.lease_memory
-    if not space.admits_stream(memory):
-        return replies.OUT_OF_MEMORY
+    if not space.admits_stream(name, memory):
+        return space.store.refusal
     return lack_of_room(space, name, log, memory + converted)
 
 

@@ -293,7 +293,7 @@ def _hand_out(space: BaseKeyspace, target: FoundGroup, consumer: Consumer, no_ac
     if target.group.pending.append(new, space.entry.time_ms, consumer.number):
         consumer.pending += (count := len(new))
         target.key.memory += PENDING_COST * count  # a key with groups stays in its partition
-        space.store.charge_keys(PENDING_COST * count)
+        space.store.charge_keys(target.key.name, PENDING_COST * count)
         space.store.stream_key_bytes += PENDING_COST * count
     else:  # after XGROUP SETID some of them may be pending already
         for id_ in new.ids():

@@ -79,8 +79,8 @@ def xgroup_create(space: BaseKeyspace, command: commands.XGroupCreate | commands
         return _STREAM_IS_APART
     if found is not None and len(found.key.groups) >= GROUPS_PER_STREAM_MAX:
         return replies.TOO_MANY_GROUPS
-    if not space.admits_stream(GROUP_COST + len(command.group)):
-        return replies.OUT_OF_MEMORY
+    if not space.admits_stream(command.key, GROUP_COST + len(command.group)):
+        return space.store.refusal
     if found is None:
         created = create(space, command.key, is_for_group=True, is_shared=type(command) is commands.ChannelGroupCreate)
         if isinstance(created, ErrorReply):
@@ -153,8 +153,8 @@ def xgroup_createconsumer(space: BaseKeyspace, command: commands.XGroupCreateCon
         return target
     if command.consumer in target.group.consumers:
         return 0
-    if not space.admits_stream(CONSUMER_COST + len(command.consumer)):
-        return replies.OUT_OF_MEMORY
+    if not space.admits_stream(command.key, CONSUMER_COST + len(command.consumer)):
+        return space.store.refusal
     consumer = consumer_of(space, touched(space, target), command.consumer)
     return consumer if isinstance(consumer, ErrorReply) else 1
 

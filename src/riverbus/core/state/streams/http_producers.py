@@ -74,9 +74,9 @@ def has_memory_for(space: BaseKeyspace, key: StreamKey, id_: bytes) -> bool:
     """
     memory = HTTP_PRODUCER_COST + len(id_)
     if key.producer_table is not None:
-        return id_ in key.producer_table or space.admits_stream(memory)
+        return id_ in key.producer_table or space.admits_stream(key.name, memory)
     if _outgrows_record(space, key, id_):
-        return space.admits_stream(memory + (key.memory if key.is_cataloged else 0))
+        return space.admits_stream(key.name, memory + (key.memory if key.is_cataloged else 0))
     return True
 
 

@@ -170,7 +170,7 @@ def _append(space: BaseKeyspace, key: StreamKey, state: HttpState, command: Stre
     """
     seq, producer = command.seq, command.producer
     if producer is not None and not command.closes and not http_producers.has_memory_for(space, key, producer.id):
-        return replies.OUT_OF_MEMORY
+        return space.store.refusal
     if command.bodies and isinstance(first := append(space, command.key, XADD, command.bodies), ErrorReply):
         return first
     if command.closes:

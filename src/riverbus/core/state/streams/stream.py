@@ -53,12 +53,8 @@ def lack_of_room(space: BaseKeyspace, name: bytes, channel: Channel | None, memo
     on_disk = channel is not None and channel.is_on_disk
     if not on_disk and (channel is None or not channel.is_explicit):
         on_disk = store.keeps_on_disk(name, True)
-    if not on_disk:
-        return None if space.admits_stream(memory) else replies.OUT_OF_MEMORY
-    if store.stored_bytes < store.stored_max or space.entry.is_admitted:
-        return None
-    store.disk_refusals += 1
-    return replies.STORED_FULL
+    is_admitted = space.admits_on_disk(name, memory) if on_disk else space.admits_stream(name, memory)
+    return None if is_admitted else store.refusal
 
 
 def create(space: BaseKeyspace, name: bytes, is_for_group: bool = False, is_shared: bool = False) -> Found | ErrorReply:
@@ -177,11 +173,7 @@ def separate(space: BaseKeyspace, key: StreamKey, channel: Channel) -> None:
     if channel.is_on_disk:
         _separate_on_disk(space, key, channel, log)
         return
-    empty = log.memory()
-    move(store, channel.frozen(), log)
-    store.charge(log.memory() - empty)
-    store.messages += log.length
-    store.bytes += log.retained_bytes
+    store.fill(log, channel.frozen())
     log.stream, key.log_name = key, log_name
     if not channel.length or channel.last_ms > space.entry.time_ms:  # a history can't have ids of the future
         make_implicit(store, channel, space.entry.time_ms)

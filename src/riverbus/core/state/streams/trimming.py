@@ -131,7 +131,7 @@ def acknowledge(space: BaseKeyspace, key: StreamKey, group_name: bytes, ids: Seq
         group.numbers[number].pending -= taken
         count += taken
     key.memory -= PENDING_COST * count  # a key with groups stays in its partition
-    space.store.charge_keys(-PENDING_COST * count)
+    space.store.charge_keys(key.name, -PENDING_COST * count)
     space.store.stream_key_bytes -= PENDING_COST * count
     return count
 

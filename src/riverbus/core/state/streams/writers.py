@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from riverbus.commands import Expire, LeaseRenew, StreamProducer, StreamWrite
 from riverbus.commands import StreamVerdict as Verdict
-from riverbus.core.state import replies
 from riverbus.core.state.keys.base import BaseKeyspace
 from riverbus.core.state.keys.commands import expire
 from riverbus.core.state.keys.key import StreamKey, WriterState
@@ -92,8 +91,8 @@ def _append(
 def _mark_step(space: BaseKeyspace, found: Found, writer: WriterState, name: bytes) -> Verdict | ErrorReply:
     if (verdict := steps.judge_mark(writer, name)) is not Verdict.DONE:
         return verdict
-    if not space.admits_stream(steps.MARK_BYTES):
-        return replies.OUT_OF_MEMORY
+    if not space.admits_stream(found.key.name, steps.MARK_BYTES):
+        return space.store.refusal
     space.set_writer(found.key, steps.with_mark(writer, name, found.channel.last_id))
     keep_stream(space, found.key, writer)
     return Verdict.DONE
