@@ -625,6 +625,7 @@ JWKS_CLIENT_BYTES_MAX = 4 * MIB  # a WebSocket's messages that wait for it: 256 
 JWKS_HELD_BYTES_MAX = 32 * MIB  # ... and those of all WebSockets
 
 # Apps that operators add (core/access/apps.py). A change of the first two needs a level.
+APP_STORAGE_BYTES_MIN = 16 * KIB  # the lowest `storage` of an app, which holds one event of the default size
 APPS_MAX = 1000  # each process visits all of them after a change, and a new gateway gets them in one record
 APP_BYTES_MAX = 8 * KIB  # the settings of one
 APP_SPREAD_S = 2.0  # a change waits so long for nodes and gateways that are behind

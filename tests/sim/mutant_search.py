@@ -17,6 +17,7 @@ from tests.sim.collection_mutants import COLLECTION_MUTANTS
 from tests.sim.durable_mutants import DURABLE_MUTANTS
 from tests.sim.eviction_mutants import EVICTION_MUTANTS
 from tests.sim.gateway_mutants import GATEWAY_MUTANTS
+from tests.sim.greedy_mutants import GREEDY_MUTANTS
 from tests.sim.group_mutants import GROUP_MUTANTS
 from tests.sim.history_mutants import HISTORY_MUTANTS
 from tests.sim.member_mutants import MEMBER_MUTANTS
@@ -45,6 +46,7 @@ ALL = {
     **DURABLE_MUTANTS,
     **PUSHER_MUTANTS,
     **GATEWAY_MUTANTS,
+    **GREEDY_MUTANTS,
     **GROUP_MUTANTS,
     **HISTORY_MUTANTS,
     **LEASE_MUTANTS,

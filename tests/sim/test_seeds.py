@@ -23,6 +23,7 @@ from riverbus.sim.world import Options, Report, World
 from tests.kit.plugin import variation
 from tests.sim.answer_mutants import RESTORED_WRITERS, WRITERS
 from tests.sim.gateway_mutants import LAG, QUIET
+from tests.sim.greedy_mutants import GREEDY
 from tests.sim.history_mutants import COLD, slow_captures
 from tests.sim.member_mutants import LEAVING
 from tests.sim.memory_mutants import MINORITIES
@@ -159,6 +160,7 @@ QUICK = {
 }  # fmt: skip
 
 FULL = {
+    "greedy_app": Kind(stormy(10.0, GREEDY, stored_bytes=30_000), reach={"greedy_refusals": 20, "quiet_reads": 20}),
     # In parts, which pytest's workers share.
     **{f"drawn_{part}": Kind(DRAWN, DRAWN_SEEDS, reach={"faults": 20, "acked": 1000}) for part in range(DRAWN_PARTS)},
     "prompt_replies": Kind(calm(12), seeds=2, reach={"acked": 500}),

@@ -48,6 +48,7 @@ class Tenant(NamedTuple):
     app_id: Annotated[str, Meta(min_length=1)]
     prefixes: tuple[Name, ...]
     storage: Count = 0  # the bytes that the app may store in the shard; 0: no limit
+    history: tuple[Count | None, Count | None, Count | None] | None = None  # its default count, age and bytes
 
 
 @command("", log=248, level=TENANTS, frees_space=True)

@@ -124,6 +124,7 @@ class App(
     provider: Provider | msgspec.UnsetType = msgspec.UNSET  # unset, it is in no frame
     open_history: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET  # unset stands for none, and is in no frame
     storage: int | msgspec.UnsetType = msgspec.UNSET  # bytes in memory and on disk. Unset: no limit, and in no frame
+    history: tuple[int | None, int | None, int | None] | msgspec.UnsetType = msgspec.UNSET  # count, age in ms, bytes
 
     def has_open_history(self, name: str) -> bool:
         """True if subscribers of this private or presence channel may read events from before they subscribed.

@@ -33,6 +33,7 @@ from riverbus.sim.swarm import (
     draw,
     with_cache,
     with_gateways,
+    with_greedy_app,
     with_http_streams,
     with_scripts,
     with_slowness,
@@ -94,6 +95,8 @@ class Tally:
     answers_abandoned: int = 0
     answers_lost: int = 0  # writers that learned of a gap after a restore
     app_changes: int = 0  # acknowledged
+    greedy_refusals: int = 0
+    quiet_reads: int = 0  # of its history, by the app beside the greedy one
     withdrawals: int = 0  # confirmed
     revoked_users: int = 0  # likewise
     full_tables: int = 0  # runs in which a presence table has left a member out
@@ -120,6 +123,7 @@ def _swarm_of(options: Options) -> Swarm:
     swarm = replace(swarm, has_added_apps=has_apps, has_withdrawals=has_apps, has_revoked_users=has_apps)
     swarm = replace(swarm, lease_share=Random(f"leases of {options.seed}").choice(LEASE_SHARES))
     swarm = with_cache(swarm, Random(f"cache of {options.seed}"))
+    swarm = with_greedy_app(swarm, Random(f"greed of {options.seed}"))
     is_slow = options.is_slow if has_faults else bool(options.is_slow)
     swarm = with_slowness(swarm, Random(f"slowness of {options.seed}"), is_slow)
     if options.crowd:

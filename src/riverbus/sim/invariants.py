@@ -74,6 +74,7 @@ INVARIANTS = (
     Invariant(
         "A1 A2 A3 A4 A5 A6", "App changes and bans take effect on every node.", lambda it: it.swarm.has_added_apps
     ),
+    Invariant("A7 A8", "A greedy app is refused, and a quiet app loses nothing.", lambda it: it.tally.greedy_refusals),
     Invariant(
         "G1 G2 G3 G4 G5 G6 G7 G8",
         "Gateways keep their clients connected and in order when a node fails.",

@@ -47,6 +47,7 @@ FEED_KINDS = ("crash_gateway", "pause_gateway", "cut_feed", "cut_off_gateway", "
 HOME_KINDS = ("kill_home", "pause_home", "isolate_home", "strand_home", "drain_home")
 
 
+SHORT_MEMORY_BYTES = 150_000  # of a shard
 CACHE_DATABASE, CACHE_PREFIX = 8, b"page:"  # only these keys may be evicted
 
 
@@ -68,7 +69,7 @@ class Window:
             bytes=limits.GIB,
             window_ms=limits.PUBLISH_WINDOW_MS_MAX,  # clocks jump by minutes
         )
-        return Rules(default=rule, shard_bytes_max=150_000 if self.is_memory_short else limits.GIB)
+        return Rules(default=rule, shard_bytes_max=SHORT_MEMORY_BYTES if self.is_memory_short else limits.GIB)
 
     @property
     def is_unlimited(self) -> bool:
@@ -135,6 +136,7 @@ class Swarm:
     wait_s: float = limits.FAILOVER_WAIT_S  # limits.failover_wait
     has_administrator: bool = False  # a client that changes users
     has_added_apps: bool = False  # operators add, change and remove apps
+    has_greedy_app: bool = False  # one app fills the memory and the disk, beside a quiet one
     has_withdrawals: bool = False  # a backend removes users from channels, and bans them
     has_revoked_users: bool = False  # an administrator creates Redis users, and takes their access away
     gateways: int = 0
@@ -305,6 +307,12 @@ def with_cache(swarm: Swarm, random: Random) -> Swarm:
     return replace(swarm, eviction=random.choice(POLICIES)) if swarm.window.is_memory_short else swarm
 
 
+def with_greedy_app(swarm: Swarm, random: Random) -> Swarm:
+    """Gives a greedy app to half of the worlds whose one shard is short of memory, unless operators remove apps."""
+    is_possible = swarm.window.is_memory_short and swarm.shards == 1 and not swarm.has_added_apps
+    return replace(swarm, has_greedy_app=is_possible and random.random() < 0.5)
+
+
 def with_slowness(swarm: Swarm, random: Random, is_wanted: bool | None) -> Swarm:
     """Makes all disks or all links slow, or both. With None, a few seeds get that.
 
@@ -329,4 +337,5 @@ def for_restored(swarm: Swarm, size: int, behind_ms: int) -> dict[str, object]:
     changes = {"nodes": 1, "has_operator": size > 1, "fault_kinds": kinds, "drift": 0.0, "strays": 0}
     changes["behind_ms"] = behind_ms
     left_out = {"has_upgrade": False, "members": 0, "browsers": 0, "crowd": 0, "slow_flush_s": 0, "slow_link_s": 0}
+    changes["has_greedy_app"] = False
     return {**{each.name: getattr(swarm, each.name) for each in fields(swarm)}, **changes, **left_out}

@@ -42,6 +42,7 @@ from riverbus.sim.collection_workload import (
 from riverbus.sim.faults import Faults
 from riverbus.sim.gateway_faults import GatewayFaults
 from riverbus.sim.gateway_workload import Counter, Watcher, gateway_clients
+from riverbus.sim.greedy_app import GreedyBackend, QuietBackend
 from riverbus.sim.group_checkers import check_groups
 from riverbus.sim.group_workload import Drainer, Member
 from riverbus.sim.history_checker import inspected
@@ -310,6 +311,9 @@ class World(SimCluster):
             self.clients += counter_clients(self, Random(f"counters of {self.options.seed}"))
         if swarm.eviction != NO_EVICTION:
             self.clients.append(CacheClient(self, "cache", Random(f"items of {self.options.seed}")))
+        if swarm.has_greedy_app and swarm.window.is_memory_short and not swarm.is_memory:
+            self.clients.append(GreedyBackend(self, Random(f"greedy app of {self.options.seed}")))
+            self.clients.append(QuietBackend(self, Random(f"quiet app of {self.options.seed}")))
         self.clients += collection_clients(self, Random(self.options.seed * 7 + 1))
         if swarm.stored_bytes and swarm.has_history_client:
             self.clients.append(HistoryClient(self, Random(self.options.seed * 11 + 1)))

@@ -131,7 +131,7 @@ def test_tables_are_printed_with_all_their_keys_and_those_that_may_be_left_out_w
     assert set(hook) == set(WebhookSection.model_fields)
     told = AppSection(**app)
     given = {"id", "key", "secret", "old_secret", "prefix", "origins", "webhooks", "stream_prefix", "stream_ttl"}
-    given |= {"name", "stream_idle", "tokens", "open_history"}
+    given |= {"name", "stream_idle", "tokens", "open_history", "history_count", "history_age", "history_bytes"}
     assert told == AppSection(**{name: app[name] for name in given})
     assert told.webhooks == (WebhookSection(url=hook["url"]),)
     text = default_text()

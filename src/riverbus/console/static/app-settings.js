@@ -25,6 +25,12 @@ const GROUPS = {
     events_per_second: ['Events per second', 'per node; 0 means no limit'],
     client_events_per_second: ['Client events per second', 'per client; 0 means no limit'],
     data: ['Event size'],
+    storage: ['Stored data', 'history, streams and keys, such as 1GiB; 0 means no limit'],
+  },
+  History: {
+    history_count: ['Events per channel', 'empty means the cluster’s default'],
+    history_age: ['Keep events for', 'such as 1h; empty means the cluster’s default'],
+    history_bytes: ['Size per channel', 'such as 1MiB; empty means the cluster’s default'],
   },
   Presence: {
     members: ['Members per channel'],

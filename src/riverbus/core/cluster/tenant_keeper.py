@@ -62,7 +62,8 @@ class TenantKeeper:
             stated = {app.id for app in self._apps.configured}
             wanted = {app_id: it for app_id, it in wanted.items() if app_id not in stated}
         wanted |= {tenant.app_id: tenant for tenant in configured or ()}
-        put = tuple(tenant for tenant in wanted.values() if present.get(tenant.app_id) != tenant)
+        in_shard = (it._replace(storage=-(-it.storage // len(self._shards))) for it in wanted.values())
+        put = tuple(tenant for tenant in in_shard if present.get(tenant.app_id) != tenant)
         left = [tenant for tenant in present.values() if tenant.app_id not in wanted]
         if not left or configured is None:
             return TenantsChange(put)

@@ -24,7 +24,7 @@ import msgspec
 
 from riverbus.commands import Tenant
 from riverbus.core.consensus.shard import Settings
-from riverbus.core.model.levels import APART_BY_DEFAULT
+from riverbus.core.model.levels import APART_BY_DEFAULT, TENANTS
 from riverbus.core.model.membership import OLDER, NodeFacts, name_of
 from riverbus.core.model.request_budget import RequestBudget
 from riverbus.core.model.rules import (
@@ -56,6 +56,8 @@ class Statement(msgspec.Struct, tag=True, frozen=True):
     # `history.streams = "shared"`. It is not part of `rules`, because nodes at format version 14 do not state it.
     shares_streams: bool | msgspec.UnsetType = msgspec.UNSET
     apps: tuple[Tenant, ...] | msgspec.UnsetType = msgspec.UNSET  # unset if it has none
+    # The limits that each configured rule omits. They are not part of `rules`, because format version 15 lacks them.
+    omitted: tuple[tuple[str, ...], ...] | msgspec.UnsetType = msgspec.UNSET
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -264,12 +266,15 @@ class ConfigAgreement:
     def _statement(self) -> Statement:
         settings = self._settings
         shares_streams = settings.rules.default.streams == SHARED
-        rules = rules_to_bytes(settings.rules.with_default_streams(msgspec.UNSET) if shares_streams else settings.rules)
+        plain = settings.rules.with_omitted()
+        rules = rules_to_bytes(plain.with_default_streams(msgspec.UNSET) if shares_streams else plain)
+        omitted = tuple(rule.omitted or () for rule in settings.rules.channels)
         room = self._capacity or msgspec.UNSET, self.own_disk or msgspec.UNSET
         own_bytes = self._request_budget.own_bytes
         request_bytes = own_bytes if own_bytes < REQUEST_BYTES_MAX else msgspec.UNSET
         rest = *room, request_bytes, shares_streams or msgspec.UNSET, self._own_apps or msgspec.UNSET
-        return Statement(rules, dict(settings.stated), settings.facts, settings.started_ms, *rest)
+        statement = Statement(rules, dict(settings.stated), settings.facts, settings.started_ms, *rest)
+        return msgspec.structs.replace(statement, omitted=omitted) if any(omitted) else statement
 
     def _on_answers(self, peer: int, answers: Sequence[bytes]) -> None:
         for answer in answers:
@@ -300,9 +305,12 @@ class ConfigAgreement:
 
     def _rules_in(self, statement: Statement) -> bytes:
         """Returns the encoded rules that a statement requests at the format version in force."""
-        if statement.shares_streams and self._settings.members.membership.level >= APART_BY_DEFAULT:
-            return rules_to_bytes(rules_from_bytes(statement.rules).with_default_streams(SHARED))
-        return statement.rules
+        level, rules = self._settings.members.membership.level, statement.rules
+        if statement.shares_streams and level >= APART_BY_DEFAULT:
+            rules = rules_to_bytes(rules_from_bytes(rules).with_default_streams(SHARED))
+        if statement.omitted and level >= TENANTS:
+            rules = rules_to_bytes(rules_from_bytes(rules).with_omitted(statement.omitted))
+        return rules
 
     def _most_omit_rules(self) -> bool:
         """True if most voters configure no history rules, but another one does, or has not been heard."""

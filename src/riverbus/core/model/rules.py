@@ -17,7 +17,9 @@ is an ordinary large number, so that comparisons need no special case.
 
 from __future__ import annotations
 
+import builtins
 from collections.abc import Sequence
+from itertools import chain, repeat
 from typing import NamedTuple
 
 import msgspec
@@ -36,6 +38,7 @@ CACHE_AGE_MS = 30 * 60 * 1000  # as Pusher keeps the event of a cache channel
 # One rule serves all added apps: each entry examines every rule, and each new rule moves all channels.
 _OF_ADDED_APPS = "?*:"
 _OF_CACHES = "*cache-*"
+LIMITS = ("count", "age_ms", "bytes")  # the fields of a rule for which an app can have its own defaults
 _HEADROOM_PARTS = 8  # a budget that stored data holds up is an eighth above it, so that the next write drops nothing
 
 
@@ -59,6 +62,7 @@ class ChannelRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     payload: int = limits.MESSAGE_BYTES_MAX
     streams: str | msgspec.UnsetType = msgspec.UNSET
     storage: str | msgspec.UnsetType = msgspec.UNSET
+    omitted: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET  # the LIMITS that nobody has stated (rule_index.py)
 
     def __post_init__(self) -> None:
         if self.durability not in DURABILITIES:
@@ -91,6 +95,15 @@ def is_cache_rule(rule: ChannelRule, default: ChannelRule) -> bool:
     return rule == cache_rule(rule.match.removesuffix(_OF_CACHES), default)
 
 
+class AppHistory(msgspec.Struct, frozen=True, array_like=True):
+    """An app's own defaults for the LIMITS of its channels."""
+
+    prefix: builtins.bytes
+    count: int | None = None
+    age_ms: int | None = None
+    bytes: int | None = None
+
+
 class Rules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A shard's channel rules and memory limit. The first match in `commanded`, `channels`, `default` holds.
 
@@ -103,6 +116,7 @@ class Rules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     commanded: tuple[ChannelRule, ...] = ()
     version: int = 0
     has_apps: bool | msgspec.UnsetType = msgspec.UNSET  # an app was added, so there is a rule for cache channels
+    of_apps: tuple[AppHistory, ...] | msgspec.UnsetType = msgspec.UNSET  # it follows the shard's tenants
 
     def __post_init__(self) -> None:
         if not 0 < self.shard_bytes_max <= UNLIMITED:
@@ -129,11 +143,12 @@ class Rules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return msgspec.structs.replace(rule, streams=streams, storage=storage)
 
     def stated(self, rule: ChannelRule) -> tuple[ChannelRule, str]:
-        """Returns the rule of this pattern as it was stated, without what it inherits, and where it comes from."""
-        for source, rules in ((COMMANDED, self.commanded), (CONFIGURED, self.uncommanded)):
-            if (found := next((each for each in rules if each.match == rule.match), None)) is not None:
-                return found, source
-        return self.default, DEFAULT
+        """Returns the rule of this pattern with its limits, but without what else it inherits, and its source."""
+        sources = (COMMANDED, self.commanded), (CONFIGURED, self.uncommanded)
+        same = ((each, source) for source, rules in sources for each in rules if each.match == rule.match)
+        found, source = next(same, (self.default, DEFAULT))
+        own = {name: getattr(rule, name) for name in LIMITS}
+        return msgspec.structs.replace(found, omitted=msgspec.UNSET, **own), source
 
     def is_configured_as(self, other: Rules) -> bool:
         """True if both are equal, apart from what commands have set."""
@@ -146,7 +161,14 @@ class Rules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return msgspec.structs.replace(self, default=msgspec.structs.replace(self.default, streams=streams))
 
     def with_commands_of(self, other: Rules) -> Rules:
-        return msgspec.structs.replace(self, commanded=other.commanded, version=other.version, has_apps=other.has_apps)
+        apps = {"has_apps": other.has_apps, "of_apps": other.of_apps}
+        return msgspec.structs.replace(self, commanded=other.commanded, version=other.version, **apps)
+
+    def with_omitted(self, omitted: Sequence[tuple[str, ...]] = ()) -> Rules:
+        """Returns a copy in which the first configured rules omit these limits, and the others none."""
+        pairs = zip(self.channels, chain(omitted, repeat(())), strict=False)
+        channels = tuple(msgspec.structs.replace(rule, omitted=names or msgspec.UNSET) for rule, names in pairs)
+        return msgspec.structs.replace(self, channels=channels)
 
     def spelled_out(self) -> Rules:
         """Returns a copy that lists the cache rule of added apps in place of `has_apps`, which older gateways lack."""

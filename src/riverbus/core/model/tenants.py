@@ -11,6 +11,7 @@ from itertools import count
 
 from riverbus._native import Owners
 from riverbus.commands import Tenant
+from riverbus.core.model.rules import AppHistory
 from riverbus.messages.pusher import App
 
 OUTSIDE = ""  # in place of an app's ID: the tenant of the names that have no app's prefix
@@ -20,7 +21,7 @@ def tenant_of(app: App) -> Tenant:
     """Returns the settings of an app that the state machine needs."""
     has_one_prefix = app.stream_prefix.startswith(app.prefix)
     prefixes = (app.prefix,) if has_one_prefix else (app.prefix, app.stream_prefix)
-    return Tenant(app.id, prefixes, app.storage or 0)
+    return Tenant(app.id, prefixes, app.storage or 0, app.history or None)
 
 
 class Tenants:
@@ -43,6 +44,10 @@ class Tenants:
     def owner_of(self, name: bytes) -> str:
         """Returns the ID of the app that owns a name, or `OUTSIDE`. The longest matching prefix decides."""
         return self.ids[self.owners.find(name)]
+
+    def histories(self) -> tuple[AppHistory, ...]:
+        """Returns the default retention of the apps that have one."""
+        return tuple(AppHistory(it.prefixes[0], *it.history) for it in self.by_id.values() if it.history is not None)
 
     def changed(self, put: Iterable[Tenant], dropped: Iterable[str]) -> Tenants:
         """Returns the list with these apps added or replaced, and without those that are `dropped`.

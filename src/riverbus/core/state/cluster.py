@@ -88,7 +88,7 @@ def change_settings(space: Keyspace, command: commands.SettingsChange) -> Reply:
 def rule_change(space: Keyspace, command: commands.RuleChange) -> Reply:
     """Changes the given fields of a channel rule, or adds the rule."""
     try:
-        rule = changed_rule(space.store.latest_rules, command)
+        rule = changed_rule(space.store.latest_rules, command, space.level)
     except ValueError as error:
         return _invalid(error)
     commanded = space.store.latest_rules.commanded

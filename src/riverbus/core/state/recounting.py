@@ -7,6 +7,9 @@ from __future__ import annotations
 
 from collections import Counter
 
+from msgspec import UNSET
+from msgspec.structs import replace
+
 from riverbus._native import Channel
 from riverbus.commands import TenantsChange
 from riverbus.core.model.slots import PARTITIONS
@@ -23,6 +26,8 @@ def tenants_change(space: Keyspace, command: TenantsChange) -> Reply:
     accounts = space.store.accounts
     if not accounts.is_recounting and (command.put or command.dropped):
         accounts.change(accounts.tenants.changed(command.put, command.dropped))
+        rules = replace(space.store.latest_rules, of_apps=accounts.tenants.histories() or UNSET)
+        space.store.change_rules(rules, space.entry.time_ms)
         space.tables.on_tenants()
         space.work += accounts.tenants.count
     if accounts.is_recounting:

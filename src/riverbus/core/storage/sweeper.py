@@ -239,7 +239,9 @@ class _ShardSweeper:
                 replica.want_clock_entry()
                 yield _WAITED
         began_ms = replica.machine.time_ms
-        age_ms = min((window.age_ms for window in store.windows if window.rule.storage == DISK), default=UNLIMITED)
+        ages_ms = [window.age_ms for window in store.windows if window.rule.storage == DISK]
+        ages_ms += [app.age_ms for app in store.rules.of_apps or () if ages_ms and app.age_ms is not None]
+        age_ms = min(ages_ms, default=UNLIMITED)
         due_ms = self._now_ms + age_ms + age_ms // _SLACK_PARTS  # of channels that are made from now on
 
         def picks(channel: Channel, now_ms: int) -> bool:

@@ -16,7 +16,8 @@ from riverbus.messages.pusher import App, Webhook
 from riverbus.runtime.config.lists import parse_list
 from riverbus.runtime.config.patterns import channel_pattern, event_pattern, name_pattern, origin_pattern, some_events
 from riverbus.runtime.config.providers import TokensTable
-from riverbus.runtime.config.units import Address, parse_bytes, parse_duration, reached_text
+from riverbus.runtime.config.quantities import Bytes, Count, Milliseconds
+from riverbus.runtime.config.units import Address, format_bytes, parse_bytes, parse_duration, reached_text
 from riverbus.runtime.config.users import Section
 from riverbus.wire.redis.parsing import RESERVED_PREFIX
 
@@ -93,6 +94,17 @@ StreamTtl = Annotated[int, BeforeValidator(parse_duration), Field(ge=1000, le=10
 StreamBytes = Annotated[int, BeforeValidator(parse_bytes), Field(ge=1, lt=2**53)]
 
 
+def _holds_something(size: int) -> int:
+    """Rejects a number that was meant as megabytes, because it would delete the app's history."""
+    if 0 < size < limits.APP_STORAGE_BYTES_MIN:
+        least = format_bytes(limits.APP_STORAGE_BYTES_MIN)
+        raise ValueError(f'must be 0 or at least {least}, got {size} bytes: write a unit, such as "{size}MiB"')
+    return size
+
+
+Storage = Annotated[Bytes, AfterValidator(_holds_something)]
+
+
 def _not_boolean(value: object) -> object:
     """Refuses true and false, which pydantic would take for 1 and 0."""
     if isinstance(value, bool):
@@ -145,6 +157,10 @@ class AppSection(Section):
     connections: int = Field(default=0, ge=0)
     connections_per_second: int = Field(default=0, ge=0)
     events_per_second: int = Field(default=0, ge=0)
+    storage: Storage = 0
+    history_count: Count | None = None
+    history_age: Milliseconds | None = None
+    history_bytes: Bytes | None = None
     grace: Grace = int(limits.WEB_GRACE_S * 1000)
     ban_waits: bool = True
     stream_shares: bool = True
@@ -167,6 +183,7 @@ class AppSection(Section):
         return self
 
     def app(self) -> App:
+        history = self.history_count, self.history_age, self.history_bytes
         return App(
             id=self.id,
             key=self.key,
@@ -196,6 +213,8 @@ class AppSection(Section):
             stream_idle_s=UNSET if self.stream_idle is None else self.stream_idle / 1000,
             provider=UNSET if self.tokens is None else self.tokens.provider(),
             open_history=self.open_history or UNSET,
+            storage=self.storage or UNSET,
+            history=UNSET if history == (None, None, None) else history,
         )
 
 

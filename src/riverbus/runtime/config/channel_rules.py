@@ -9,11 +9,12 @@ from msgspec import UNSET
 
 from riverbus.core.model.eviction import EVICTION_IN_DOUBT, Eviction
 from riverbus.core.model.glob import literal
-from riverbus.core.model.rules import APART, ChannelRule, Rules, cache_rule
+from riverbus.core.model.rules import APART, LIMITS, ChannelRule, Rules, cache_rule
 from riverbus.limits import NODE_RETAINED_BYTES_DEFAULT
 from riverbus.runtime.config.apps import AppSection
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.passwords import normalized
+from riverbus.runtime.config.sections import ChannelHistory
 from riverbus.runtime.config.suspect_settings import Action
 from riverbus.runtime.config.text import texts_of
 from riverbus.runtime.config.units import format_bytes
@@ -34,6 +35,7 @@ def rules_of(config: Config, shards: int) -> Rules:
             payload=channel.payload,
             streams=channel.streams or UNSET,
             storage=channel.storage or UNSET,
+            omitted=_omitted(channel.history) or UNSET,
         )
         for channel in config.channel
     )
@@ -46,6 +48,11 @@ def rules_of(config: Config, shards: int) -> Rules:
     )
     cached = tuple(cache_rule(literal(app.app().prefix).decode(), rest) for app in config.app)
     return Rules(channels=channels + cached, default=rest, shard_bytes_max=max(1, _budget_of(config) // shards))
+
+
+def _omitted(history: ChannelHistory) -> tuple[str, ...]:
+    values = history.count, history.age, history.bytes
+    return tuple(name for name, value in zip(LIMITS, values, strict=True) if value is None)
 
 
 def eviction_of(config: Config) -> Eviction:

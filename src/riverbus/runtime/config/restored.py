@@ -73,7 +73,7 @@ def _lacks_old_file(config: Config, legacy: Legacy) -> bool:
 
     History rules are the only trace of a configuration in a backup below level 6.
     """
-    rules = rules_of(config, 1)
+    rules = rules_of(config, 1).with_omitted()
     states_rules = bool(config.channel or config.history.model_fields_set)
     return not states_rules and (legacy.history != rules.default or not set(legacy.channels) <= set(rules.channels))
 

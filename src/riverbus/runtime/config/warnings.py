@@ -126,6 +126,7 @@ def _small_sizes(config: Config) -> Iterator[str]:
             (f"channel.{n}.history.bytes", rule.history.bytes, _CHANNEL_BYTES_MIN)
             for n, rule in enumerate(config.channel)
         ),
+        *((f"app.{n}.history_bytes", app.history_bytes, _CHANNEL_BYTES_MIN) for n, app in enumerate(config.app)),
     ]
     for name, size, least in sizes:
         if size and size < least:

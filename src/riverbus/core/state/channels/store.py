@@ -21,6 +21,7 @@ whether it missed messages. The oldest tombstones are eventually dropped, and `f
 
 from __future__ import annotations
 
+from bisect import bisect
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -28,12 +29,13 @@ from heapq import heappush
 from typing import Any, Protocol
 from zlib import crc32
 
-from riverbus._native import CHANNEL_COST, CHUNK_COST, Account, Archive, Channel, GlobIndex, NotYet, Volume
+from riverbus._native import CHANNEL_COST, CHUNK_COST, Account, Archive, Channel, NotYet, Volume
 from riverbus.commands import APART_PREFIX, Sweep
 from riverbus.core.loop.cold_reads import Gate, Midway
 from riverbus.core.model.levels import LARGEST_FIRST, SHARED_TOMBSTONES
 from riverbus.core.model.long_names import weight_of
 from riverbus.core.model.reserves import reserve_of
+from riverbus.core.model.rule_index import RuleIndex
 from riverbus.core.model.rules import APART, MEMORY, UNLIMITED, Rules
 from riverbus.core.model.shortages import Shortage
 from riverbus.core.model.slots import PARTITIONS
@@ -109,8 +111,10 @@ class Store(BaseStore):
         """Puts channel rules into force, with a new retention window for each rule."""
         self.rules = rules
         self.memory_max = self.share or rules.shard_bytes_max
-        self.windows = [Window(rule, self.generation) for rule in rules.in_order]
-        self._by_pattern = GlobIndex((window.rule.match.encode(), window) for window in self.windows[:-1])
+        index = self.rule_index = RuleIndex(rules)
+        self.windows = [Window(rule, self.generation) for rule in index.in_order]  # in the order of their keys
+        self._windows = dict(zip(index.keys, self.windows, strict=True))
+        self._keys = index.keys.copy()
         self.window_ms_max = max(rule.window_ms for rule in rules.in_order)
         # If any rule has durability `memory`, the nodes must report to each other which entries they hold in memory.
         self.has_memory_rules = any(rule.durability == MEMORY for rule in rules.in_order)
@@ -139,8 +143,9 @@ class Store(BaseStore):
                 window.is_retired = True
                 window.cut_ms = self.restore_gaps.cut_ms(time_ms, window.age_ms)
             if self.catalog.channels:
-                patterns, cuts = zip(*[(window.rule.match, window.cut_ms) for window in self.windows], strict=True)
-                self.past_cuts = self.past_cuts.with_change(PastCut(time_ms, patterns[:-1], cuts))
+                patterns = tuple(rule.match for rule in self.rule_index.in_order)
+                cuts = [self.restore_gaps.cut_ms(time_ms, age_ms) for age_ms in self.rule_index.longest_ages_ms()]
+                self.past_cuts = self.past_cuts.with_change(PastCut(time_ms, patterns[:-1], tuple(cuts)))
             self.retired = [window for window in self.windows if window.heap]
             self.generation += 1
             self._take_rules(rules)
@@ -163,8 +168,12 @@ class Store(BaseStore):
             self._evict_oldest(SHARE_STEPS)
 
     def window_for(self, name: bytes) -> Window:
-        matching = self._by_pattern.matching(name)
-        return matching[0] if matching else self.windows[-1]  # the last window is the default
+        key = self.rule_index.key_of(name)
+        if (window := self._windows.get(key)) is None:  # replicas may differ in these, but only while they are empty
+            window = self._windows[key] = Window(self.rule_index.rule(key), self.generation)
+            self._keys.insert(at := bisect(self._keys, key), key)
+            self.windows.insert(at, window)
+        return window
 
     def disk_cut_ms(self, name: bytes, time_ms: int) -> int:
         return max(self.past_cuts.cut_ms(name), self.restore_gaps.cut_ms(time_ms, self.window_for(name).age_ms))
@@ -363,7 +372,7 @@ class Store(BaseStore):
         if accounts.has_caps and (over_cap := accounts.first_over_cap()) is not None:
             return over_cap
         is_short = self.memory_bytes > self.memory_max and self.memory_bytes > self.history_ceiling
-        return accounts.to_trim(self.memory_max) if is_short else None
+        return accounts.to_trim(self.memory_budget) if is_short else None
 
     def expire_due(self, time_ms: int) -> None:
         """Frees a bounded amount of the messages that are too old, or that new rules no longer retain."""
@@ -452,7 +461,8 @@ class Store(BaseStore):
         """Frees expired messages in a bounded number of channels, and records when the next messages expire."""
         steps = SWEEP_STEPS
         enough = len(self.garbage) + CHUNKS_PER_ENTRY
-        for window in self.windows:
+        windows = [window for window in self.windows if window.heap]
+        for window in windows:
             heap = window.heap
             cut_ms = self.restore_gaps.cut_ms(time_ms, window.age_ms)
             while steps and heap and heap[0].queued <= cut_ms and len(self.garbage) < enough:
@@ -460,7 +470,7 @@ class Store(BaseStore):
                 channel = self._pop(window)
                 if channel is not None:
                     self._sweep_channel(channel, window, cut_ms)
-        heads = (self.restore_gaps.due_ms(each.heap[0].queued, each.age_ms) for each in self.windows if each.heap)
+        heads = (self.restore_gaps.due_ms(each.heap[0].queued, each.age_ms) for each in windows if each.heap)
         self.due_ms = min(heads, default=UNLIMITED)
 
     def _sweep_channel(self, channel: Channel, window: Window, cut_ms: int) -> None:
