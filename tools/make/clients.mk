@@ -1,7 +1,9 @@
 # Third-party clients and applications that the full test tier runs against Riverbus.
 
 # Python clients get their own environment. Clients in other languages are installed only if their package manager exists.
-NPM_CI := npm ci --no-audit --no-fund --ignore-scripts --loglevel=error
+NPM_CI_ONCE := npm ci --no-audit --no-fund --ignore-scripts --loglevel=error
+# npm does not retry a download whose connection is reset midway. A second run takes the other packages from its cache.
+NPM_CI := { $(NPM_CI_ONCE) || $(NPM_CI_ONCE); }
 REDIS_5 := redis==5.2.1  # for broadcaster 0.3.1, which loses its first subscriber with redis-py 8 even on Redis
 
 clients: $(addprefix $(CLIENTS)/., python queues arq ai node programs site vite axe chat go asynq mobile php ruby suites)  ## Install the third-party clients and applications that the full tier runs
