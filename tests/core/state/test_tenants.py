@@ -27,6 +27,7 @@ from riverbus.core.model.rules import CACHE_AGE_MS, LIMITS, SHARED, ChannelRule,
 from riverbus.core.model.shares import room_of
 from riverbus.core.model.shortages import OUT_OF_MEMORY, Lack, Shortage
 from riverbus.core.state import recounting
+from riverbus.core.state.channels import store
 from riverbus.messages import ID_MIN
 from tests.core.state.batches import BatchBuilder
 from tests.core.state.channels.test_ranking import reloaded
@@ -121,6 +122,23 @@ def test_many_small_channels_of_one_app_take_no_history_from_another(idle_apps):
     flood(shard, b"prod:a:", 2000)
     assert [shard.machine.length(name) for name in (b"prod:b:news", b"prod:b:cache-price", b"outside")] == [300, 1, 1]
     assert 0.95 * BUDGET < shard.machine.store.memory_bytes <= BUDGET
+
+
+def test_the_channels_that_one_app_makes_a_shard_forget_cause_no_gap_in_another(monkeypatch):
+    monkeypatch.setattr(store, "TOMBSTONES_MAX", 50)
+    shard = shard_of(GREEDY, QUIET)
+    seen = shard.publish(b"prod:b:idle", b"1")
+    shard.tick(DEFAULT.age_ms)
+    flood(shard, b"prod:a:", 1600)
+    shard.do(TenantsChange((Tenant("new", (b"prod:c:",)),)))
+    shard.machine = reloaded(shard.machine)
+    assert b"prod:b:idle" not in shard.machine.store.tombstones
+    gaps = {name: shard.machine.read_after(name, seen).gap_until for name in (b"prod:a:any", b"prod:b:idle", b"other")}
+    assert gaps == {b"prod:a:any": shard.machine.store.floor, b"prod:b:idle": None, b"other": None}
+    assert shard.machine.read_after(b"prod:b:idle", ID_MIN).gap_until == seen
+    shard.do(TenantsChange(dropped=("greedy",)))
+    assert shard.machine.read_after(b"prod:a:any", seen).gap_until == shard.machine.store.floor
+    assert shard.machine.read_after(b"prod:b:idle", seen).gap_until is None
 
 
 def test_two_greedy_apps_end_with_equal_parts():

@@ -9,6 +9,7 @@ partitions in steps (recounting.py). Until the `cursor` has passed its partition
 
 from __future__ import annotations
 
+from itertools import zip_longest
 from typing import NamedTuple
 
 from riverbus._native import Account, Ledger
@@ -16,6 +17,7 @@ from riverbus.commands import Tenant
 from riverbus.core.model.shares import equal_share
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.model.tenants import NO_APPS, OUTSIDE, Tenants
+from riverbus.messages import MessageId
 
 
 class Usage(NamedTuple):
@@ -32,6 +34,7 @@ class Frozen(NamedTuple):
     previous: tuple[Tenant | None, ...]
     cursor: int
     disk: list[tuple[int, int]]  # by number: the bytes of history and of streams
+    floors: tuple[MessageId, ...]
 
 
 class Accounts(Ledger):
@@ -39,16 +42,37 @@ class Accounts(Ledger):
 
     def __init__(self) -> None:
         self.tenants = self.previous = NO_APPS
+        self.floors: list[MessageId] = []  # by number: the highest ID of a dropped tombstone. Empty without apps
 
     @property
     def is_recounting(self) -> bool:
         return self.cursor < PARTITIONS
 
-    def change(self, tenants: Tenants) -> None:
-        """Replaces the tenants, and starts a recount if any name may have another owner now."""
+    def change(self, tenants: Tenants, floor: MessageId) -> None:
+        """Replaces the tenants, and starts a recount if any name may have another owner now. `floor` is the shard's."""
         assert not self.is_recounting
         has_same_owners = _prefixes(tenants) == _prefixes(self.tenants)
+        self.floors = self._floors_for(tenants, floor) if tenants.slots else []
         self._put(tenants, self.tenants, PARTITIONS if has_same_owners else 0)
+
+    def _floors_for(self, tenants: Tenants, floor: MessageId) -> list[MessageId]:
+        """Returns the floors after a change. A tenant that takes over names also takes over their floor."""
+        old, new = _prefixes(self.tenants), _prefixes(tenants)
+        floors = [floor] * len(tenants.ids)
+        floors[0] = self.floors[0] if self.floors else floor
+        for number, (before, after) in enumerate(zip(old, new, strict=False), 1):
+            if before == after:
+                floors[number] = self.floors[number]
+        for number, (before, after) in enumerate(zip_longest(old, new), 1):
+            for heir in map(tenants.owners.find, before if before and before != after else ()):
+                floors[heir] = max(floors[heir], self.floors[number])
+        return floors
+
+    def raise_floor(self, name: bytes, last_id: MessageId) -> None:
+        """Records the last ID of a channel whose tombstone is dropped."""
+        if self.floors:
+            number = self.tenants.owners.find(name)
+            self.floors[number] = max(self.floors[number], last_id)
 
     def _put(self, tenants: Tenants, previous: Tenants, cursor: int) -> None:
         self.tenants, self.previous, self.cursor = tenants, previous, cursor
@@ -80,14 +104,14 @@ class Accounts(Ledger):
             return None
         previous = self.previous.slots if self.is_recounting else ()
         accounts = self.accounts()[: 1 + max(len(self.tenants.slots), len(previous))]
-        return Frozen(
-            self.tenants.slots, previous, self.cursor, [(it.disk_history, it.disk_streams) for it in accounts]
-        )
+        disk = [(account.disk_history, account.disk_streams) for account in accounts]
+        return Frozen(self.tenants.slots, previous, self.cursor, disk, tuple(self.floors))
 
     def restore(self, frozen: Frozen) -> None:
         """Takes the tenants from a snapshot. It must precede the snapshot's channels and keys."""
         self._put(Tenants(frozen.tenants), Tenants(frozen.previous), frozen.cursor)
         self.set_disk(frozen.disk)
+        self.floors = list(frozen.floors)
 
 
 def _prefixes(tenants: Tenants) -> list[tuple[bytes, ...] | None]:

@@ -120,6 +120,7 @@ def rule_set(space: Keyspace, command: commands.RuleSet | commands.RuleSetStream
             durability=command.durability,
             streams=streams or msgspec.UNSET,
             storage=storage or msgspec.UNSET,
+            omitted=msgspec.UNSET,
             **{**kept, **changes},
         )
     except ValueError as error:

@@ -25,7 +25,7 @@ def tenants_change(space: Keyspace, command: TenantsChange) -> Reply:
     """Changes the tenants unless an earlier change is still being recounted, and takes one step of the recount."""
     accounts = space.store.accounts
     if not accounts.is_recounting and (command.put or command.dropped):
-        accounts.change(accounts.tenants.changed(command.put, command.dropped))
+        accounts.change(accounts.tenants.changed(command.put, command.dropped), space.store.floor)
         rules = replace(space.store.latest_rules, of_apps=accounts.tenants.histories() or UNSET)
         space.store.change_rules(rules, space.entry.time_ms)
         space.tables.on_tenants()

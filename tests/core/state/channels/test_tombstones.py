@@ -38,7 +38,7 @@ def test_they_are_an_ordered_dictionary_of_which_a_frozen_view_never_changes(ste
             elif step == "pop":
                 assert real.pop(name) == model.pop(name, None)
             elif step == "oldest" and model:
-                assert real.pop_oldest() == model.popitem(last=False)[1]
+                assert real.pop_oldest() == model.popitem(last=False)
             elif step == "freeze":
                 expected, frozen = iter(list(model.items())), real.frozen()
             elif step == "read":

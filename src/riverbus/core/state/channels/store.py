@@ -17,6 +17,7 @@ costs no heap operation. Disk channels are in no heap, and catalog.py manages th
 
 An idle, empty channel is replaced with a tombstone that records its last ID, so that a resuming subscriber can tell
 whether it missed messages. The oldest tombstones are eventually dropped, and `floor` is the highest ID among them.
+Each tenant also has a floor of its own, so that the many channels of one app cause no gaps in the others.
 """
 
 from __future__ import annotations
@@ -214,7 +215,7 @@ class Store(BaseStore):
 
     def create(self, name: bytes, time_ms: int, on_disk: bool = False) -> Channel:
         packed = self.tombstones.pop(name)
-        last = self.floor if packed is None else unpack(packed)
+        last = self._floor_of(name) if packed is None else unpack(packed)
         window = self.window_for(name)
         # All future messages have a time of `time_ms` or later, so this heap key is not too high.
         channel = Channel(time_ms, name, window, None if on_disk else window, self.epoch, last)
@@ -277,7 +278,9 @@ class Store(BaseStore):
             most = min(most, max(TOMBSTONES_MIN, self.rules.shard_bytes_max // RETAINED_BYTES_PER_TOMBSTONE))
         most = max(most, self.tombstones.weight - 2 * weight_of(channel.name))  # shrink gradually to a lowered limit
         while self.tombstones.weight > most:
-            self.floor = max(self.floor, unpack(self.tombstones.pop_oldest()))
+            name, packed = self.tombstones.pop_oldest()
+            self.floor = max(self.floor, last := unpack(packed))
+            self.accounts.raise_floor(name, last)
 
     def adopt(self, channel: Channel) -> None:
         """Adds a channel that was read from a snapshot. Its chunks follow through `adopt_chunk`."""
@@ -311,13 +314,17 @@ class Store(BaseStore):
 
     def last_id(self, name: bytes, time_ms: int) -> MessageId:
         """Returns an upper bound on all IDs that the channel ever had. Without state or a tombstone, that is
-        `floor`.
+        its tenant's floor.
         """
         channel = self.get(name)
         if channel is not None:
             return last_id_without_key(channel, time_ms) if self.is_deleted(channel) else channel.last_id
         packed = self.tombstones.get(name)
-        return self.floor if packed is None else unpack(packed)
+        return self._floor_of(name) if packed is None else unpack(packed)
+
+    def _floor_of(self, name: bytes) -> MessageId:
+        floors = self.accounts.floors
+        return floors[self.accounts.tenants.owners.find(name)] if floors else self.floor
 
     def preserve(self, channel: Channel) -> None:
         """Prepares a channel for modification: a snapshot in progress may need a copy, and the rank may change."""

@@ -71,10 +71,10 @@ class Tombstones:
             self._blocks[number] = block.copy()
         return packed_id
 
-    def pop_oldest(self) -> int:
-        packed_id = self.pop(next(iter(next(iter(self._blocks.values())))))
+    def pop_oldest(self) -> tuple[bytes, int]:
+        packed_id = self.pop(name := next(iter(next(iter(self._blocks.values())))))
         assert packed_id is not None
-        return packed_id
+        return name, packed_id
 
     def _index_of(self, name: bytes) -> dict[bytes, int]:
         return self._index[crc32(name) % len(self._index)]
