@@ -72,6 +72,7 @@ mod sockets;
 mod strings;
 mod system;
 mod tally;
+mod usage;
 mod values;
 mod web;
 
@@ -112,6 +113,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<pending::PendingEntry>()?;
     module.add_class::<runs::Runs>()?;
     module.add_class::<tally::Tally>()?;
+    module.add_class::<usage::MessageCounts>()?;
     module.add_function(wrap_pyfunction!(channel::read::find_messages, module)?)?;
     module.add_function(wrap_pyfunction!(channel::read::read_after, module)?)?;
     module.add_function(wrap_pyfunction!(channel::read::read_pieces, module)?)?;

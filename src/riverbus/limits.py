@@ -221,6 +221,7 @@ JOURNAL_PAGE_BYTES = 64 * KIB  # the journal drops its oldest page as a whole
 JOURNAL_REFUSALS_MAX = 4096  # so that a client that is refused again and again lets nothing else be forgotten
 WEB_REFUSALS_MAX = 2048  # of web clients and backends, in all apps: 1 MiB, or 8 MiB if all texts are at their limits
 APP_REFUSALS_MAX = 100  # those of one app, so that a flood there lets no other app's be forgotten
+REFUSAL_SERIES_MAX = 4096  # counters of refusals by app and reason. Further reasons of an app count as "other"
 REFUSAL_REASON_BYTES = 3 * KIB  # it may have the string that had to be signed, with a member's info
 EXPLAINED_MAX = 200  # subscribers that did not get a message: so many of a node are named
 

@@ -29,6 +29,8 @@ _DURATION_MS = {
     for name in names.split()
 }
 
+_BINARY_UNITS = (("TiB", 2**40), ("GiB", 2**30), ("MiB", 2**20), ("KiB", 2**10))
+
 
 def parse_bytes(value: object) -> int:
     if isinstance(value, float) and value.is_integer():  # TOML's 1e9
@@ -80,10 +82,18 @@ def format_duration(ms: int) -> str:
 
 def format_bytes(size: int) -> str:
     """Writes a size in the largest binary unit that divides it."""
-    for unit, factor in (("TiB", 2**40), ("GiB", 2**30), ("MiB", 2**20), ("KiB", 2**10)):
+    for unit, factor in _BINARY_UNITS:
         if size and size % factor == 0:
             return f"{size // factor}{unit}"
     return str(size)
+
+
+def rounded_bytes(size: int) -> str:
+    """Writes a size for people, as in "1.5 MiB"."""
+    for unit, factor in _BINARY_UNITS:
+        if size >= factor:
+            return f"{size / factor:.1f} {unit}"
+    return f"{size} B"
 
 
 def _text_of(value: object) -> str:

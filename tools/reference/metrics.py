@@ -58,7 +58,7 @@ def _status() -> Status:
         sessions=SessionsStatus(
             subscriptions=some, commands=some, api_answers=some, dropped=some, slow_path_scripts=some
         ),
-        apps={"1": {row.field: 0 for row in metrics.APPS}},
+        apps={"1": {row.field: 0 for row in (*metrics.APPS, *metrics.APP_PARTS)}},
         log={row.field: 0 for row in metrics.LOG},
         history_cut=some,
         budgets={"any": Fill()},

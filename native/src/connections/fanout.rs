@@ -16,6 +16,7 @@ use super::split_dict::SplitDict;
 use super::subscribers::Subscribers;
 use super::turn::Queue;
 use crate::runs::{KIND_XADD, Runs};
+use crate::usage::MessageCounts;
 use crate::values::add_to;
 use crate::values::{Id, message_id};
 
@@ -48,6 +49,8 @@ pub struct FanoutBase {
     // connections.pyi says what these mean.
     #[pyo3(get, set)]
     counters: Option<Py<PyAny>>,
+    #[pyo3(get, set)]
+    usage: Option<Py<MessageCounts>>,
     #[pyo3(set)]
     remote_counts: [Vec<Py<SplitDict>>; 2],
     #[pyo3(set)]
@@ -220,9 +223,14 @@ impl FanoutBase {
     fn deliver(this: &Bound<'_, Self>, runs: &[Joined], is_ephemeral: bool) -> PyResult<()> {
         let (py, mut delivered) = (this.py(), 0);
         for run in runs {
+            let mut of_run = 0;
             for subscribers in &run.audience {
-                delivered += Delivery { fanout: this, run, subscribers: subscribers.bind(py), is_ephemeral }.make()?;
+                of_run += Delivery { fanout: this, run, subscribers: subscribers.bind(py), is_ephemeral }.make()?;
             }
+            if let Some(usage) = &this.borrow().usage {
+                usage.borrow_mut(py).add_delivered(run.channel.as_bytes(py), of_run as i64);
+            }
+            delivered += of_run;
         }
         match delivered {
             0 => Ok(()),
@@ -242,6 +250,7 @@ impl FanoutBase {
             tables: [table()?, table()?, table()?, table()?],
             held: None,
             counters: None,
+            usage: None,
             remote_counts: Default::default(),
             counts_patterns: false,
             receivers_min: 0,

@@ -1,9 +1,9 @@
-"""Types of native/src/batch.rs, runs.rs, tally.rs and sizes.rs: batches of commands, and what they append."""
+"""Types of native/src/batch.rs, runs.rs, tally.rs, usage.rs and sizes.rs: batches of commands, and what they append."""
 
-from collections.abc import Callable, Sequence
-from typing import Any, final
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Self, final
 
-from riverbus._native import ChannelStore
+from riverbus._native import ChannelStore, Owners
 from riverbus._native_types.channels import _Open
 from riverbus.commands import Publish
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -89,5 +89,21 @@ class Tally:
     def add(self, channel: bytes, messages: int, size: int, /) -> None: ...
     def add_runs(self, runs: Runs) -> None: ...
     def heaviest(self, count: int) -> list[tuple[bytes, tuple[int, int]]]: ...
+
+class MessageCounts:
+    """Counts published and delivered messages by the owner of their channel or stream."""
+
+    def __new__(cls) -> Self: ...
+    def assign(self, owners: Owners, /) -> None:
+        """Replaces the owners, and forgets the counts."""
+    def add_published(self, name: bytes, messages: int, /) -> None: ...
+    def add_runs(self, runs: Runs, /) -> None:
+        """Counts them as published."""
+    def add_delivered(self, name: bytes, messages: int, /) -> None:
+        """A negative number takes deliveries back. If `take` has returned them, it is set off against later ones."""
+    def add_entries(self, items: Iterable[tuple[Any, Any]], /) -> None:
+        """Counts the entries of a reply to XREAD or XREADGROUP as delivered."""
+    def take(self) -> list[tuple[int, int, int]]:
+        """Returns the owner's number and the published and delivered messages since the last call, if it has any."""
 
 def size_of(command: tuple[object, ...], item_bytes: int = 0, /) -> int: ...

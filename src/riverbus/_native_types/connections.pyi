@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, ClassVar, Generic, Self, TypeVar, final, overload
 
-from riverbus._native import Runs
+from riverbus._native import MessageCounts, Runs
 from riverbus.commands import Command, Order
 from riverbus.core.delivery.replies import PendingReply
 from riverbus.core.model.counters import Counters, Latency
@@ -234,6 +234,7 @@ class FanoutBase:
 
     tables: list[SplitDict[Subscribers]]  # of the spaces channel, shard, bus and pattern
     counters: Counters
+    usage: MessageCounts  # counts the deliveries by app
     remote_counts: tuple[list[SplitDict[int]], list[SplitDict[int]]]  # other nodes' receivers: PUBLISH, SPUBLISH
     counts_patterns: bool  # some node has a subscription to a pattern
     receivers_min: int

@@ -17,11 +17,14 @@ import typer
 from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, with_cluster
 from riverbus.cli.options import Json, required, secret_from_environment, secret_in
+from riverbus.core.model.app_usage import OUTSIDE_LABEL
 from riverbus.messages.credentials import trim_secret
 from riverbus.quoting import echoed
-from riverbus.runtime.admin.answers import AppAnswer, AppChange, AppRemoval, AppsAnswer
+from riverbus.runtime.admin.answers import AppAnswer, AppChange, AppRemoval, AppsAnswer, TenantUsage
+from riverbus.units import rounded_bytes
 
 T = TypeVar("T")
+_FIGURES = ("connections", "published", "delivered", "stored", "refused")  # the last columns of `app list`
 app_commands = typer.Typer(
     help="Manage and debug apps. An app is a set of credentials and channels for browsers and their backend.",
     no_args_is_help=True,
@@ -151,10 +154,13 @@ def show(cluster: Cluster, app_id: AppId, as_json: Json = False) -> None:
 @app_commands.command("list")
 @with_cluster
 def list_(cluster: Cluster, as_json: Json = False) -> None:
-    """List all apps, with the number of connections that each has across the cluster."""
+    """List all apps, with their connections, published events, deliveries, stored bytes and refusals.
+
+    The figures are those of the whole cluster. Events, deliveries and refusals are counted since each process started.
+    """
     found = cluster.ask("GET", "/api/apps", AppsAnswer)
     if found["uncounted"]:
-        output.complain(f"connections are not counted at: {', '.join(found['uncounted'])}")
+        output.complain(f"connections and usage are not counted at: {', '.join(found['uncounted'])}")
     rows = [
         (app["id"], app["name"], app["key"], app["source"], "yes" if app["enabled"] else "no", str(app["connections"]))
         for app in found["apps"]
@@ -163,10 +169,20 @@ def list_(cluster: Cluster, as_json: Json = False) -> None:
         for app in found["apps"]:
             output.print_json(app)
     elif output.is_terminal():
-        output.print_table(("id", "name", "key", "source", "enabled", "connections"), rows, right=("connections",))
+        shown = [(*row, *_usage_cells(app, True)) for row, app in zip(rows, found["apps"], strict=True)]
+        outside = _usage_cells(found.get("outside", {}), True)
+        if rows and outside != _usage_cells({}, True):
+            shown.append((OUTSIDE_LABEL, "", "", "", "", "", *outside))
+        output.print_table(("id", "name", "key", "source", "enabled", *_FIGURES), shown, right=_FIGURES)
     else:
-        for row in rows:
-            output.write_fields(*row)
+        for row, app in zip(rows, found["apps"], strict=True):
+            output.write_fields(*row, *_usage_cells(app, False))
+
+
+def _usage_cells(usage: TenantUsage, is_for_people: bool) -> tuple[str, ...]:
+    stored, refused = sum(usage.get("stored_bytes", {}).values()), sum(usage.get("refusals", {}).values())
+    count, size = ("{:,}".format, rounded_bytes) if is_for_people else (str, str)
+    return count(usage.get("published", 0)), count(usage.get("deliveries", 0)), size(stored), count(refused)
 
 
 @app_commands.command()

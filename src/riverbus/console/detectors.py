@@ -7,7 +7,7 @@ few false alarms. So it ignores what passes by itself, and uses the rates of a w
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Literal, NamedTuple
 
 from riverbus.console.facts import Facts, Machine
@@ -210,6 +210,8 @@ def releases(facts: Facts) -> Iterator[Fields]:
 
 IN_DOUBT = "doubt about "
 CLOCK, CONFIGURATION = "clock of node ", "configuration of node "
+# By budget: where the data is that fills it. The log and the snapshots put the data in memory on the disk too.
+MEDIA = {"retained": ("memory",), "memory": ("memory",), "stored": ("disk",), "disk": ("disk", "memory")}
 DISK_BUDGET, DAMAGED = "disk budget", "damaged history"
 FILES = ("snapshots", "identity.json")
 REPLICAS, CHANGE, UPGRADE = (
@@ -333,17 +335,25 @@ def flush_slow(machine: Machine) -> Fields | None:
     return {"ms": round(minute.flush_ms)} if is_slow else None
 
 
+def largest_app(machines: Iterable[Machine], budget: str) -> str:
+    """Returns words that name the app which fills a budget most, or nothing if apps store nothing in that budget."""
+    found = [machine.largest_apps.get(medium, "") for machine in machines for medium in MEDIA.get(budget, ())]
+    return next(filter(None, found), "")
+
+
 def disk_full(facts: Facts) -> Iterator[Fields]:
     """Yields one case for all nodes with a full disk: they store the same data, so their disks fill together."""
     full = {node: machine.why_disk_full for node, machine in sorted(facts.machines.items()) if machine.why_disk_full}
     if full:
-        yield {"nodes": ", ".join(full), "reasons": "; ".join(dict.fromkeys(full.values()))}
+        reasons = "; ".join(dict.fromkeys(full.values()))
+        yield {"nodes": ", ".join(full), "reasons": reasons, "largest": largest_app(facts.machines.values(), "disk")}
 
 
 def disk_soon_full(machine: Machine) -> Fields | None:
     if machine.disk_full_s is None or machine.disk_full_s >= DISK_SOON_S:
         return None
-    return {"time": span(machine.disk_full_s), "free": f"{machine.disk_free_bytes / 2**30:.1f} GiB"}
+    free = f"{machine.disk_free_bytes / 2**30:.1f} GiB"
+    return {"time": span(machine.disk_full_s), "free": free, "largest": largest_app([machine], "disk")}
 
 
 def history_damaged(machine: Machine) -> Fields | None:

@@ -89,6 +89,7 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     edges_lost: list[LostEdge] = []
     workers_ended: dict[str, int] = {}  # by name: how often in the last ten minutes
     budgets: dict[str, Fill] = {}  # by name, without those that each worker has for itself
+    largest_apps: dict[str, str] = {}  # for "memory" and "disk": words that name the app which stores the most
     lasting_work: dict[str, float] = {}  # like `RecentActivity.work`, over LOOP_MINUTES
     outboxes: dict[str, OutboxStatus] = {}  # by name
     webhooks: dict[str, WebhookStatus] = {}  # by app

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterator, Mapping
 
 import msgspec
 
-from riverbus.console.detectors import DISK_BUDGET, Fields
+from riverbus.console.detectors import DISK_BUDGET, Fields, largest_app
 from riverbus.console.facts import Facts, Machine
 from riverbus.core.model.budgets import (
     BUDGETS,
@@ -20,6 +20,7 @@ from riverbus.core.model.budgets import (
     Fill,
     fullest,
 )
+from riverbus.units import rounded_bytes
 
 _OF_CLUSTER = frozenset(budget.name for budget in OF_CLUSTER)
 _FULL_WARNINGS = {"retained": "memory", "stored": DISK_BUDGET, "client_memory": "clients' memory"}  # their subjects
@@ -57,7 +58,7 @@ class _Reading(msgspec.Struct, frozen=True):
     @property
     def amounts(self) -> list[str]:
         """What is used, and the limit."""
-        write = _size if BUDGETS[self.name].is_bytes else "{:,}".format
+        write = rounded_bytes if BUDGETS[self.name].is_bytes else "{:,}".format
         return [write(self.fill.used), write(self.fill.limit)]
 
 
@@ -67,18 +68,23 @@ def gauges(machines: Collection[Machine]) -> list[Gauge]:
     found = {"loop": max(loops, key=lambda gauge: gauge.share)} if loops else {}
     for reading in _readings(machines):
         if reading.name not in found:
-            found[reading.name] = _budget_gauge(reading)
+            found[reading.name] = _budget_gauge(reading, machines)
     return list(found.values())
 
 
-def _budget_gauge(reading: _Reading) -> Gauge:
+def _largest(reading: _Reading, machines: Collection[Machine]) -> str:
+    """Returns words that name the largest app if the budget is nearly full. A gateway stores no data."""
+    return largest_app(machines, reading.name) if reading.is_nearly_full and not reading.gateway else ""
+
+
+def _budget_gauge(reading: _Reading, machines: Collection[Machine]) -> Gauge:
     budget = BUDGETS[reading.name]
     return Gauge(
         name=budget.name,
         title=budget.title,
         where=reading.owner + reading.node,
         share=round(reading.fill.share, 4),
-        amount=" of ".join(reading.amounts),
+        amount=" of ".join(reading.amounts) + _largest(reading, machines),
         is_nearly_full=reading.is_nearly_full,
         remedy=budget.remedy,
     )
@@ -113,13 +119,6 @@ def _readings(machines: Collection[Machine]) -> list[_Reading]:
     return sorted(found, key=lambda reading: -round(reading.fill.share, 2))  # equal percentages keep their order
 
 
-def _size(size: int) -> str:
-    for unit, factor in (("TiB", 2**40), ("GiB", 2**30), ("MiB", 2**20), ("KiB", 2**10)):
-        if size >= factor:
-            return f"{size / factor:.1f} {unit}"
-    return f"{size} B"
-
-
 # --- for doctor (troubles.py) -----------------------------------------------------------------------------------------
 
 
@@ -130,6 +129,7 @@ def nearly_full_budgets(facts: Facts) -> Iterator[Fields]:
             used, most = reading.amounts
             figures = {"share": f"{reading.fill.share:.0%}", "used": used, "most": most}
             texts = {"title": budget.title, "effect": budget.effect, "cure": budget.remedy}
+            texts["largest"] = _largest(reading, facts.machines.values())
             yield {"owner": reading.owner, "node": reading.node, **figures, **texts, **_own_wording(reading)}
 
 
@@ -145,13 +145,13 @@ def _own_wording(reading: _Reading) -> Fields:
     """Returns the name and the sentence of the findings that have their own, on which scripts may depend."""
     used, most = reading.fill.used, reading.fill.limit
     if reading.name == "stored":
-        return {"trouble": "history_nearly_full", "sentence": "history on disk takes {share} of limits.stored"}
+        return {"trouble": "history_nearly_full", "sentence": "history on disk takes {share} of limits.stored{largest}"}
     if reading.name == "files":
         trouble = "gateway_files" if reading.gateway else "files"
         sentence = "{owner}{node} has {used} of {most} file descriptors open"
         return {"trouble": trouble, "sentence": sentence, "used": used, "most": most}
     if reading.name == "memory":
-        sentence = "{owner}{node} uses {used} of {most} GiB of memory"
+        sentence = "{owner}{node} uses {used} of {most} GiB of memory{largest}"
         return {"trouble": "memory", "sentence": sentence, "used": f"{used / 2**30:.1f}", "most": f"{most / 2**30:.1f}"}
     return {}
 

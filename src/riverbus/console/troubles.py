@@ -15,6 +15,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from riverbus.console import backups, detectors, headroom, outboxes, webhooks
 from riverbus.console.detectors import Alert, Fields, Trouble, Warned
 from riverbus.console.facts import Facts
+from riverbus.core.model.app_usage import OUTSIDE_LABEL
 from riverbus.core.model.budgets import BUDGETS, LOOP_MINUTES, LOOP_REMEDIES, LOOP_WARNS_ABOVE, OF_CLUSTER, OR_DELETE
 from riverbus.core.model.counters import CLIENTS_MEMORY, REPLIES_UNREAD, TOO_MANY_CURSORS, WINDOW_PASSED
 from riverbus.core.pusher.provider_keys import FAILING_JWKS
@@ -47,6 +48,15 @@ def _by_label(label: str, texts: Mapping[str, str]) -> str:
     return "".join(f'{{{{ if eq $labels.{label} "{value}" }}}}{text}{{{{ end }}}}' for value, text in texts.items())
 
 
+def _largest_app(medium: str) -> str:
+    """Returns a template with which Prometheus names the app that stores the most in a medium, if there are apps."""
+    stored = f"riverbus_app_stored_bytes{{job='%s', medium=~'{medium}', app_id!='{OUTSIDE_LABEL}'}}"
+    query = f"topk(1, sum by (app_id) (max by (app_id, medium) ({stored})))"
+    sentence = " The largest app is {{ .Labels.app_id }}."
+    return f'{{{{ range printf "{query}" $labels.job | query }}}}{sentence}{{{{ end }}}}'
+
+
+_LARGEST_BY_BUDGET = {name: _largest_app("|".join(media)) for name, media in detectors.MEDIA.items()}
 _GUIDE = "See docs/operate/growing.md"
 _WITH_OWN_ALERT = ("stored", "files")
 _REMEDIES = {name: budget.remedy for name, budget in BUDGETS.items() if name not in _WITH_OWN_ALERT}
@@ -151,7 +161,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     Trouble(
         "disk_full",
         detectors.disk_full,
-        "the disk of node {nodes} is full: {reasons}",
+        "the disk of node {nodes} is full{largest}: {reasons}",
         "nodes with free space take over. If there are none, the cluster accepts only writes that remove data",
         "writes resume automatically once there is free space. Enlarge the disk, or free space outside the data "
         f"directory (check df, df -i and quotas), {OR_DELETE}",
@@ -160,7 +170,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
             "RiverbusDiskFull",
             "riverbus_node_disk_full == 1",
             0,
-            "{{ $labels.instance }} rejects publishes because its disk is full.",
+            "{{ $labels.instance }} rejects publishes because its disk is full." + _LARGEST_BY_BUDGET["disk"],
             "See limits.disk_reserve.",
             severity="critical",
         ),
@@ -228,7 +238,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     Trouble(
         "budget_nearly_full",
         headroom.nearly_full_budgets,
-        "{owner}{node} is at {share} of its limit for {title}: {used} of {most}",
+        "{owner}{node} is at {share} of its limit for {title}: {used} of {most}{largest}",
         "{effect}",
         f"{{cure}}. {_GUIDE}",
     ),
@@ -237,7 +247,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
         _nearly_full(_REMEDIES),
         5,
         "{{ or $labels.instance $labels.job }} is at {{ $value | humanizePercentage }} of its limit for "
-        "{{ $labels.budget }}.",
+        "{{ $labels.budget }}." + _by_label("budget", _LARGEST_BY_BUDGET),
         _advice(_by_label("budget", _REMEDIES)),
     ),
     Alert(
@@ -245,7 +255,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
         f"max by (job) ({_nearly_full(['stored'])})",
         10,
         "History on disk is at {{ $value | humanizePercentage }} of its limit. Near the limit, channels lose their "
-        "oldest messages, and then XADD fails.",
+        "oldest messages, and then XADD fails." + _largest_app("disk"),
         _advice(BUDGETS["stored"].remedy),
     ),
     Alert(
@@ -277,7 +287,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     Trouble(
         "disk_soon_full",
         detectors.each(detectors.disk_soon_full),
-        "the disk of node {node} will be full in {time} at the current rate ({free} free)",
+        "the disk of node {node} will be full in {time} at the current rate ({free} free){largest}",
         "once the disk is full, publishes are rejected",
         f"enlarge the disk, or free space outside the data directory, {OR_DELETE}",
     ),
@@ -748,14 +758,16 @@ TABLE: tuple[Trouble | Alert, ...] = (
         "RiverbusHistoryShort",
         'sum by (job) (increase(riverbus_history_cut_total{reason="memory"}[15m])) > 0',
         0,
-        "History is being trimmed early because memory is low, so subscribers that reconnect late miss messages.",
+        "History is being trimmed early because memory is low, so subscribers that reconnect late miss messages."
+        + _largest_app("memory"),
         "Raise limits.retained, and give the nodes more memory if necessary.",
     ),
     Alert(
         "RiverbusWritesRefused",
         "max by (job, reason) (increase(riverbus_writes_refused_total[5m])) > 0",
         0,
-        "Writes are rejected with -OOM because the {{ $labels.reason }} limit has been reached.",
+        "Writes are rejected with -OOM because the {{ $labels.reason }} limit has been reached."
+        + _by_label("reason", {medium: _largest_app(medium) for medium in ("memory", "disk")}),
         "Raise limits.retained (memory) or limits.stored (disk), or delete what you no longer need.",
         severity="critical",
     ),

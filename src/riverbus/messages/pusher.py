@@ -216,14 +216,14 @@ class SparingFrames(bytes):
 
     spared: Sequence[tuple[str, int, int]] = ()
 
-    def without(self, sockets: Collection[str]) -> bytes:
-        """The bytes for a web client that has, or had, these socket ids, without the events that exclude it."""
+    def without(self, sockets: Collection[str]) -> tuple[bytes, int]:
+        """Returns the bytes for a web client that has, or had, these socket ids, and how many events exclude it."""
         kept, at = [], 0
         for socket, start, end in self.spared:
             if socket in sockets:
                 kept.append(self[at:start])
                 at = end
-        return b"".join([*kept, self[at:]]) if at else bytes(self)
+        return (b"".join([*kept, self[at:]]), len(kept)) if at else (bytes(self), 0)
 
 
 # --- what web clients receive -----------------------------------------------------------------------------------------

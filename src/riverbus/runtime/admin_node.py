@@ -147,7 +147,7 @@ class AdminNode(Driver, Service):
     def status(self) -> BasicStatus:
         if self.engine is not None and self._takes_clients:
             status = self._engine_status(self.engine)
-            status.apps = apps_status(self.engine.pusher)
+            status.apps = apps_status(self.engine)
             status.outboxes = outboxes_status(self.engine)
             status.webhooks = self.engine.pusher.hooks.status()
             workers = [each.budgets for each in status.gateways.linked if each.is_worker]

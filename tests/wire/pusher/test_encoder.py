@@ -103,7 +103,7 @@ def test_a_page_gets_all_events_but_those_that_spare_it(sent: list[tuple[str | N
     payloads = [msgspec.json.encode(Event("e", msgspec.Raw(msgspec.json.encode(text)), to)) for to, text in sent]
     data = PAGES.deliver("bus", b"1:chat", None, FIRST, payloads)
     assert isinstance(data, SparingFrames) == any(socket for socket, _ in sent)
-    got = data.without(sockets) if isinstance(data, SparingFrames) else data
+    got = data.without(sockets)[0] if isinstance(data, SparingFrames) else data
     assert [event["data"] for event in events(got)] == [text for socket, text in sent if socket not in sockets]
 
 

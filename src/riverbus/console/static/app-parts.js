@@ -15,7 +15,7 @@ export const appLink = (id, given = {}) => link('app', withValues({ id, ...given
 export const appPath = (id, rest = '') => `api/apps/${encodeURIComponent(id)}${rest}`
 
 export const uncounted = (answer) => answer.uncounted.length > 0
-  && h('p', { class: 'notice' }, `The connections of ${processNames(answer.uncounted)} are not counted, because there was no response.`)
+  && h('p', { class: 'notice' }, `The connections and traffic of ${processNames(answer.uncounted)} are not counted, because there was no response.`)
 
 /** Reports a change, with the processes that may not know it yet. */
 export const confirmed = (text, { unconfirmed }) =>

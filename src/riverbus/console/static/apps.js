@@ -4,12 +4,13 @@ import { post } from './api.js'
 import { reveal } from './app-setup.js'
 import { SOURCES, appLink, field, problems, titleOf, uncounted } from './app-parts.js'
 import { h } from './dom.js'
-import { count, many } from './figures.js'
+import { bytes, count, many } from './figures.js'
 import { name } from './names.js'
 import { link } from './page.js'
 import { escapeLine } from './text.js'
 
 const SHOWN = 100
+const REASONS_SHOWN = 3
 const byName = new Intl.Collator('en', { numeric: true }).compare
 const folded = (text) => escapeLine(text).normalize('NFKC').toUpperCase()
 
@@ -36,7 +37,8 @@ function all(page) {
         h('input', { id: 'search', type: 'search', value: match, placeholder: 'Name, ID or key', 'aria-label': 'Filter apps', autocomplete: 'off', spellcheck: false, oninput: filter })),
       found && h('p', { class: 'soft' }, summary(found.apps, fitting, wanted)),
       found && uncounted(found),
-      h('div', { class: 'rows apps' }, fitting.slice(0, shown).map(row)),
+      h('div', { class: 'rows apps' }, fitting.slice(0, shown).map(row),
+        !wanted && found?.apps.length > 0 && isUsed(found.outside) && outside(found.outside)),
       fitting.length > shown && h('p', {}, h('button', { type: 'button', class: 'plain', onclick: () => { shown += 2 * SHOWN; draw() } },
         `Show more (${count(fitting.length - shown)} left)`)))
   }
@@ -60,7 +62,26 @@ const row = (app) => h('a', { class: 'row', key: app.id, href: appLink(app.id) }
   h('span', { class: 'called' }, h('b', {}, name(titleOf(app))), h('small', {}, 'ID ', h('code', {}, app.id))),
   h('code', { class: 'minor' }, app.key),
   h('span', { class: 'soft' }, SOURCES[app.source] ?? app.source),
-  h('span', { class: 'when' }, app.enabled ? many(app.connections, 'connection') : h('b', { class: 'bad' }, 'disabled')))
+  h('span', { class: 'when' }, app.enabled ? many(app.connections, 'connection') : h('b', { class: 'bad' }, 'disabled')),
+  usage(app))
+
+const outside = (figures) => h('div', { class: 'row', key: '(outside)' },
+  h('span', { class: 'called' }, h('b', {}, 'Outside the apps'), h('small', {}, 'Names without an app’s prefix, and unknown keys')),
+  usage(figures))
+
+const total = (parts) => Object.values(parts).reduce((sum, part) => sum + part, 0)
+const isUsed = (figures) => figures.published + figures.deliveries + total(figures.stored_bytes) + total(figures.refusals) > 0
+
+/** The figures of the whole cluster. Refusals come with their most frequent reasons. */
+function usage({ published, deliveries, stored_bytes: stored, refusals }) {
+  const reasons = Object.entries(refusals).sort((one, other) => other[1] - one[1]).map(([reason, times]) => `${reason} ${count(times)}`)
+  const named = reasons.slice(0, REASONS_SHOWN).join(', ') + (reasons.length > REASONS_SHOWN ? ', …' : '')
+  return h('span', { class: 'usage soft' },
+    h('span', {}, `${count(published)} published`),
+    h('span', {}, `${count(deliveries)} delivered`),
+    h('span', { title: `${bytes(stored.memory)} in memory, ${bytes(stored.disk)} on disk` }, `${bytes(total(stored))} stored`),
+    reasons.length > 0 && h('span', { class: 'bad', title: reasons.join(', ') }, `${count(total(refusals))} refused (${named})`))
+}
 
 function add(page) {
   let reasons = []

@@ -67,6 +67,7 @@ class Relayer:
         channel, kind, payloads, _ = command
         size = sum(map(len, payloads))
         self._fanout.traffic.tally.add(channel, len(payloads), size)
+        self._counters.apps.add_published(channel, len(payloads))
         self._fanout.deliver_now(channel, kind, payloads)
         if self._registry.watcher is not None:
             self._registry.watcher.on_ephemeral(channel, kind, payloads)

@@ -36,10 +36,12 @@ from riverbus._native import size_of
 from riverbus.commands import (
     Command,
     LongTransaction,
+    Pairs,
     Publish,
     Receivers,
     ScriptCalls,
     Transaction,
+    XReadGroup,
     argument_work,
     count_of,
 )
@@ -682,6 +684,10 @@ class Route(BaseRoute):
             if marks and marks[-1] - marks[0] > limits.MEASURED_WORK_MIN:
                 _note_work(batch.writes, marks)
             results, messages = results_of(applied, batch.commands, self._audience)
+            if marks and XReadGroup in map(type, batch.commands):
+                for command, result in zip(batch.commands, results, strict=True):
+                    if type(command) is XReadGroup and type(result) is Pairs:
+                        self._counters.apps.add_entries(result[0])
             self._finish(batch, results, messages)
 
 

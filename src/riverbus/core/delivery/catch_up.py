@@ -248,6 +248,7 @@ class CatchUp:
         for _, first, payloads in result.runs:
             session.deliver(session.encoder.deliver(space, channel, pattern, first, payloads), len(payloads))
             session.counters.delivered_messages += len(payloads)
+            session.counters.apps.add_delivered(channel, len(payloads))
             size += sum(map(len, payloads))
         in_future = self._in_future.pop(key, None)
         if result.more:

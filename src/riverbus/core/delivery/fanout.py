@@ -57,6 +57,7 @@ class Tap(Protocol):
 class Fanout(FanoutBase):
     def __init__(self, counters: Counters, blocked: BlockedReads, time: Callable[[], float]) -> None:
         self.counters = counters
+        self.usage = counters.apps
         self._blocked = blocked
         self._time = time
         self.recent = RecentChannels()  # the channels whose ephemeral messages were passed to `tap`
@@ -236,13 +237,18 @@ class Fanout(FanoutBase):
             if session.starts is not None:
                 shard = None if logged_name is None else session.backend.shard_of(logged_name)
                 if not session.starts.has_started(key, shard):
-                    self.counters.delivered_messages -= count
+                    self._take_back(key, count)
                     continue
             catch_up = session.need_catch_up()
             if not (catch_up.offer(key, pieces) if is_ephemeral else catch_up.on_hit(key, first, last, pieces)):
-                self.counters.delivered_messages -= count
+                self._take_back(key, count)
                 if is_ephemeral:
                     session.cut_off(self._loss)
+
+    def _take_back(self, key: Key, count: int) -> None:
+        """Corrects the counters, in which the Rust extension has included a subscriber that declines the messages."""
+        self.counters.delivered_messages -= count
+        self.usage.add_delivered(key[1], -count)
 
     # --- queries ------------------------------------------------------------------------------------------------------
 

@@ -70,7 +70,7 @@ class BlockedRead(ABC):
         return False
 
     @abstractmethod
-    def wake(self, shared: dict[Hashable, Reply] | None) -> None:
+    def wake(self, shared: dict[Hashable, Any] | None) -> None:
         """Retries the blocked read after a key has changed: answers its client and leaves the queue, or waits on.
 
         `shared` caches replies, if others are woken with it.
@@ -190,7 +190,7 @@ class BlockedReads:
         """Wakes the waiters of each key in order, but of a competing group only as many as can get something."""
         queue = self._queue
         for count, key, reads in marked:
-            shared: dict[Hashable, Reply] | None = {} if len(reads) > 1 else None
+            shared: dict[Hashable, Any] | None = {} if len(reads) > 1 else None
             left: dict[bytes | str, int] = {}  # by group: messages that no waiter was woken for
             for read in reads:
                 if not read.queue_position or read.is_asking:

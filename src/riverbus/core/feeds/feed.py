@@ -73,6 +73,7 @@ class Feed:
         self.cursor: FeedCursor | None = None  # until it has resumed
         self.view: records.View | None = None  # the last one that it got
         self.revoked = RevocationsCursor()
+        self.first_batches: dict[int, int] = {}  # by shard: the number of the first batch that it has submitted
         self._backlog: deque[records.Interest | records.Resume | records.Request] = deque()
         self._is_working = False  # a task works on `_backlog`
         self._asked: deque[Callable[[], object]] = deque()  # these wait until the feed is live

@@ -41,8 +41,8 @@ from riverbus.core.feeds.ring import Item, Ring, Views, change_of
 from riverbus.core.feeds.tails import WatchedTails, size_of_record
 from riverbus.core.loop.meter import FEED_FIXED_S
 from riverbus.core.model.rules import Rules
-from riverbus.core.ports.results import ERASED
-from riverbus.core.state.entries import OF_GATEWAY, UnknownEntry, check_batch
+from riverbus.core.ports.results import ERASED, BatchResult
+from riverbus.core.state.entries import IN_MEMORY, OF_GATEWAY, UnknownEntry, check_batch
 from riverbus.messages import BusError
 from riverbus.messages import feed as records
 from riverbus.messages.peer import CheckedForward, bad_frame
@@ -164,8 +164,17 @@ class Feeds:
         origin, seq = header_of(submit.batch)
         if submit.shard >= len(self._node.shards) or origin != feed.origin or not seq & OF_GATEWAY:
             raise BadMessage("a batch must have the gateway's origin, and name a shard that exists")
+        if submit.shard not in feed.first_batches:
+            feed.first_batches[submit.shard] = seq & ~IN_MEMORY
         if not (self._reservations.is_active and self._parks(feed, submit, seq)):
             self._pass_on(feed, submit, seq)
+
+    def has_submitted(self, shard: int, batch: BatchResult) -> bool:
+        """True if a linked gateway has sent this batch through this node, and not through an earlier upstream node."""
+        if batch.origin not in self.linked:
+            return False
+        first_batches = self.linked[batch.origin].first_batches
+        return shard in first_batches and batch.seq & ~IN_MEMORY >= first_batches[shard]
 
     def _parks(self, feed: Feed, submit: records.Submit, seq: int) -> bool:
         """Holds a batch back if one of its names is reserved, and then returns True.

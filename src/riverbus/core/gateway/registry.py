@@ -180,6 +180,7 @@ class Reporter:
         self._counted: Totals = {}  # as of the last report
         self._apps: Totals = {}
         self._traffic: dict[str, AppTraffic] = {}  # so that an idle app costs no call
+        self._usage: Totals = {}  # likewise
         self._rejected = 0
         self._subscribers = 0
         self._subscribers_of = 0  # `interests_sent` when they were counted
@@ -203,6 +204,9 @@ class Reporter:
         changed = {app: copy(each) for app, each in traffic.items() if each != self._traffic.get(app)}
         apps = {app: _totals_of(each) for app, each in changed.items()}
         self._traffic |= changed
+        usage = {app: dict(each) for app, each in counters.apps.totals().items() if each != self._usage.get(app)}
+        self._usage |= usage
+        apps = {app: self._apps.get(app, {}) | apps.get(app, {}) | usage.get(app, {}) for app in apps | usage}
         gauges = Gauges(
             connected=len(registry.by_id),
             subscribers=self._count_subscribers(),

@@ -73,25 +73,31 @@ class FedReader(BlockingCommand):
         if reply is NOTHING or may_have_expired:
             self.hand_over()
         else:
+            if type(reply) is Pairs:
+                session.counters.apps.add_entries(reply[0])
             self.unblock(reply)
 
-    def wake(self, shared: dict[Hashable, Reply] | None) -> None:
+    def wake(self, shared: dict[Hashable, tuple[Reply, Any]] | None) -> None:
         """Tries again after a stream has changed. Readers that ask alike share one encoded reply in `shared`."""
         session = self.session
         request = self.command[:3], session.encoder
-        reply = None if shared is None else shared.get(request)
-        if reply is None:
+        reply: Reply
+        if shared is not None and request in shared:
+            reply, found = shared[request]
+        else:
             tails = list(map(session.registry.tails.by_name.__getitem__, self.channels))
             kinds = {tail.kind for tail in tails}
-            reply = NULL_ARRAY if "unknown" in kinds else self._read(tails)
+            reply = found = NULL_ARRAY if "unknown" in kinds else self._read(tails)
             if type(reply) is Pairs and kinds != {"stream"}:
                 reply = NOTHING
             elif type(reply) is Pairs and shared is not None:
                 shared.clear()  # readers that wait together nearly always ask alike
-                reply = shared[request] = _new(Encoded, (session.encoder.encode(reply),))
+                reply = _new(Encoded, (session.encoder.encode(found),))
+                shared[request] = reply, found
         if reply is NOTHING:
             self.hand_over()
         elif reply is not NULL_ARRAY:
+            session.counters.apps.add_entries(found[0])
             self.unblock(reply)
 
     def _read(self, tails: list[Any]) -> Reply:

@@ -37,12 +37,16 @@ _GONE = ErrorReply("GONE the stream can't be read on from this id: it was trimme
 _new = tuple.__new__  # makes a named tuple in half the time
 
 
-def entries_of(session: Session, view: View, first: MessageId, last: MessageId, limit: int, reverse: bool) -> LazyArray:
+def entries_of(
+    session: Session, name: bytes, view: View, first: MessageId, last: MessageId, limit: int, reverse: bool
+) -> LazyArray:
     pages = view.pages(session.registry.reads.volume, first, last, limit, reverse)
-    return LazyArray(page if isinstance(page, int) else _runs_of(page) for page in pages)
+    return LazyArray(page if isinstance(page, int) else _delivered(session, name, page) for page in pages)
 
 
-def _runs_of(messages: list[Message]) -> list[Reply]:
+def _delivered(session: Session, name: bytes, messages: list[Message]) -> list[Reply]:
+    """Returns messages as the entries of a reply, and counts them as deliveries."""
+    session.counters.apps.add_delivered(name, len(messages))
     return [_new(EntryRun, (id_, kind, [body])) for id_, kind, body in messages]
 
 
@@ -91,8 +95,8 @@ def read_range(session: Session, command: XRange | ChannelRange) -> Reply | Step
         size = sum([ENTRY_BYTES + len(message.body) for message in found])
         if size <= min(CHUNK_BYTES, session.pipeline.room_bytes):
             session.registry.queue.left -= len(found)
-            return _new(Entries, (tuple(_runs_of(found)),))
-    return streamed(entries_of(session, view, first, last, limit, reverse))
+            return _new(Entries, (tuple(_delivered(session, name, found)),))
+    return streamed(entries_of(session, name, view, first, last, limit, reverse))
 
 
 def bus_len(session: Session, command: BusLen) -> Reply:
@@ -115,6 +119,7 @@ def bus_read(session: Session, command: BusRead) -> Reply:
             return None if found.status == "absent" else WRONG_TYPE
         if found.status == "gone":
             return _GONE
+        session.counters.apps.add_delivered(key, sum([len(bodies) for _, _, bodies in found.runs]))
         reply: dict[Reply, Reply] = {
             b"entries": Entries(tuple(EntryRun(first, kind, bodies) for kind, first, bodies in found.runs)),
             b"next": found.cursor.to_bytes(),

@@ -137,8 +137,11 @@ def _read(session: Session, command: XRead, starts: _Starts, times: Mapping[int,
                 left = 0
         if not tails:
             return NULL_ARRAY if times is None else error or NULL_ARRAY  # as in Redis, a wrong type alone wakes nobody
-        if error or len(copied) == len(tails):
-            return error or _new(Pairs, (tuple(copied),))
+        if error:
+            return error
+        if len(copied) == len(tails):
+            session.counters.apps.add_entries(copied)
+            return _new(Pairs, (tuple(copied),))
         views = [(name, View(channel, cut_ms), after) for name, channel, cut_ms, after in tails]
         return streamed(_lazy(session, _frozen(views), limit))
     except NotYet:
@@ -181,7 +184,8 @@ def _read_cold(session: Session, command: XRead, starts: _Starts, is_woken: bool
             found = yield from fetching(volume, partial(view.range, starts[at].next(), ID_MAX, 1, wants_newest))
             if found:
                 first = found[0].id if wants_newest else starts[at].next()
-                pairs.append((command.channels[at], entries_of(session, view, first, ID_MAX, limit, False)))
+                name = command.channels[at]
+                pairs.append((name, entries_of(session, name, view, first, ID_MAX, limit, False)))
             yield _STREAM_US
         if pairs:
             return error or Pairs(tuple(pairs))
@@ -224,7 +228,9 @@ def _frozen(tails: list[_Tail]) -> list[_Tail]:
 
 
 def _lazy(session: Session, frozen: list[_Tail], limit: int) -> Pairs:
-    return Pairs(tuple((name, entries_of(session, view, at.next(), ID_MAX, limit, False)) for name, view, at in frozen))
+    return Pairs(
+        tuple((name, entries_of(session, name, view, at.next(), ID_MAX, limit, False)) for name, view, at in frozen)
+    )
 
 
 class TailReader(BlockingCommand):
@@ -314,13 +320,17 @@ class TailReader(BlockingCommand):
             reply = stored_rights.checked_reply(self.session, self.command, reply)
         BlockingCommand.unblock(self, reply)
 
-    def wake(self, shared: dict[Hashable, Reply] | None) -> None:
+    def wake(self, shared: dict[Hashable, tuple[Reply, Pairs]] | None) -> None:
         session, command = self.session, self.command
         request = None if shared is None else (self.channels, self._starts, command.limit, session.encoder)
-        if shared is None or (reply := shared.get(request)) is None:
-            reply = _read(session, command, self._starts, None)
-            if shared is not None and type(reply) is Pairs and len(shared) < _SHARED_MAX:
-                reply = shared[request] = _new(Encoded, (session.encoder.encode(reply),))
+        if shared is not None and request in shared:
+            reply, pairs = shared[request]
+            session.counters.apps.add_entries(pairs[0])
+        else:
+            reply = found = _read(session, command, self._starts, None)
+            if shared is not None and type(found) is Pairs and len(shared) < _SHARED_MAX:
+                reply = _new(Encoded, (session.encoder.encode(found),))
+                shared[request] = reply, found
         if reply is NOTHING:
             self._go_to_disk(is_woken=True)
         elif reply is not NULL_ARRAY:

@@ -23,6 +23,7 @@ import msgspec
 
 from riverbus._native import observe_latency
 from riverbus.commands import FACTS, Command, Publish, count_of, name_of
+from riverbus.core.model.app_usage import AppUsage
 from riverbus.limits import ERROR_CODES_MAX
 from riverbus.messages import ErrorReply
 
@@ -195,6 +196,7 @@ _NUMBERS = (
 )
 _TABLES = ("dropped", "commands", "errors", "api_answers", "failed", "rejected")
 _LATENCY = "latency of "
+_MAY_LACK_ROOM = ("OOM", "EXECABORT")  # the codes of errors that may report a shortage
 _tally = partial(defaultdict[str, int], int)
 
 
@@ -210,6 +212,7 @@ class Counters:
     _measured: tuple[float, int] = (0.0, 0)  # when the rate was measured, and how many commands there were then
     published_messages: int = 0
     delivered_messages: int = 0
+    apps: AppUsage = field(default_factory=AppUsage)
     errors: defaultdict[str, int] = field(default_factory=_tally)  # replies by their code: the first word, as `ERR`
     early_answers: int = 0  # publishes of durability memory, before they were committed
     api_answers: defaultdict[str, int] = field(default_factory=_tally)  # the answers of the HTTP API, by status
@@ -281,6 +284,8 @@ class Counters:
 
     def count_error(self, reply: ErrorReply, times: int = 1) -> None:
         code = reply.text.partition(" ")[0]
+        if code in _MAY_LACK_ROOM:
+            self.apps.count_error(reply.text, times)
         if code not in self.errors and len(self.errors) >= ERROR_CODES_MAX:
             code = "ERRORSTATS_OVERFLOW"
         self.errors[code] += times

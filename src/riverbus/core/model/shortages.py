@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from enum import StrEnum
 from typing import NamedTuple
 
@@ -43,3 +44,16 @@ class Shortage(NamedTuple):
 def is_out_of_memory(error: ErrorReply) -> bool:
     """True if a write was refused because the shard's memory is full, so that evicting keys may help."""
     return error == OUT_OF_MEMORY or (error.text.startswith(OF_APP) and error.text.endswith(_LACKS[Lack.MEMORY]))
+
+
+_OF_NO_APP = {it.reply.text.removeprefix("OOM "): it for it in (Shortage("", Lack.MEMORY), Shortage("", Lack.DISK))}
+_APP = re.compile(r"\bapp (\S+) $")
+
+
+def shortage_in(text: str) -> Shortage | None:
+    """Returns the shortage that an error's text reports. EXEC, scripts and HTTP put other words around it."""
+    for lack, words in _LACKS.items():
+        before, found, _ = text.partition(words)
+        if found and (app := _APP.search(before)):
+            return Shortage(app[1], lack)
+    return next((shortage for words, shortage in _OF_NO_APP.items() if words in text), None)

@@ -10,8 +10,6 @@ reported separately, because each edge exports its own metrics.
 
 from __future__ import annotations
 
-from collections import Counter
-
 from msgspec import Struct, field
 from msgspec.structs import asdict
 
@@ -171,9 +169,7 @@ class SessionsStatus(Struct):
 
 
 def summed(one: dict[str, int], other: dict[str, int]) -> dict[str, int]:
-    total = Counter(one)
-    total.update(other)
-    return dict(total)
+    return one | {key: one.get(key, 0) + more for key, more in other.items() if more or key not in one}
 
 
 class Usage(Struct):
@@ -286,7 +282,7 @@ class Status(BasicStatus):
     data: DataStatus = field(default_factory=DataStatus)
     history: HistoryStatus = field(default_factory=HistoryStatus)
     sessions: SessionsStatus = field(default_factory=SessionsStatus)
-    apps: dict[str, dict[str, int]] = {}  # by id: the fields of `AppTraffic`
+    apps: dict[str, dict[str, int]] = {}  # by id: the fields of `AppTraffic`, and the figures of app_usage.py
     log: dict[str, int] = {}  # `Log.statistics`
     log_stalled: str | None = None
     bad_messages: int = 0

@@ -18,6 +18,7 @@ from riverbus.core.consensus.reachability import missing_majority
 from riverbus.core.consensus.shard import Settings, Shard
 from riverbus.core.delivery.reports import Given, ask_gateways
 from riverbus.core.loop.steps import Task
+from riverbus.core.model.app_usage import STORED
 from riverbus.core.model.counters import PUBLISHES, Counters, Totals
 from riverbus.core.model.membership import name_of
 from riverbus.core.model.receipts import REPORTS_SHARD
@@ -32,11 +33,13 @@ from riverbus.core.model.status import (
     Status,
     summed,
 )
+from riverbus.core.model.tenants import OUTSIDE
 from riverbus.core.observe.fitness import LAG_ENTRIES_MAX, Fitness, lag_of
 from riverbus.core.ports.interfaces import Clock, Links
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.machine import StateMachine
+from riverbus.core.storage.stored_by_app import stored_by_app
 
 _ROLES = {0: "follower", 1: "candidate", 2: "leader", 3: "pre-candidate"}
 assert LEADER == 2, "the names of roles must be in the order of raft-rs' StateRole"
@@ -151,12 +154,20 @@ def gateways_status(registry: Registry) -> GatewaysStatus:
     return status
 
 
-def apps_status(pusher: PusherService) -> Totals:
-    """Returns `Status.apps`, with the traffic of workers.
+def apps_status(engine: StatusSource) -> Totals:
+    """Returns `Status.apps`, with the traffic of workers and the stored bytes.
 
     Only a status that is shown gets it: there may be many apps.
     """
-    return pusher.registry.gateways.with_apps(pusher.status())
+    return with_stored(engine, engine.registry.gateways.with_apps(engine.pusher.status()))
+
+
+def with_stored(engine: StatusSource, apps: Totals) -> Totals:
+    """Adds each tenant's stored bytes to its figures, also for removed apps whose data is left. Returns `apps`."""
+    for medium, by_app in stored_by_app(engine.shards).items() if apps else ():
+        for app_id, size in by_app.items():
+            apps.setdefault(engine.registry.counters.apps.shown_as(app_id), {})[STORED + medium] = size
+    return apps
 
 
 def outboxes_status(engine: StatusSource) -> dict[str, OutboxStatus]:
@@ -169,6 +180,8 @@ def outboxes_status(engine: StatusSource) -> dict[str, OutboxStatus]:
 def report_apps(pusher: PusherService, given: Given) -> Task[Totals]:
     """Returns the traffic of each app, or of the given `app`, here and at all linked gateways."""
     total = pusher.status(given.get("app"))
+    if OUTSIDE in total:
+        total[OUTSIDE]["connected"] = 0  # a node of 0.9 expects it
     for _origin, _name, apps in (yield from ask_gateways("apps", given, Totals)):
         total = {app: summed(traffic, apps.get(app, {})) for app, traffic in total.items()}
     return total

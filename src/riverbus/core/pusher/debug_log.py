@@ -17,7 +17,7 @@ stream_log.py records writes to streams, and core/streams/reading.py records str
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -199,7 +199,11 @@ class DebugLog:
         self.refuse(session.app, refusal)
 
     def refuse(self, app: App | None, refusal: WebRefusal) -> None:
-        """Records a refused request or connection for the debug log, with its texts cut and without secrets."""
+        """Records a refused request or connection for the debug log, with its texts cut and without secrets.
+
+        It also counts the refusal for its app.
+        """
+        self._registry.counters.apps.count_refusal(refusal.app, cast("Reason", refusal.reason))
         refusal.reason = _kept(refusal.reason, limits.REFUSAL_REASON_BYTES, app)
         refusal.channel, refusal.origin, refusal.request = (
             text and _kept(text, _NAME_BYTES, app) for text in (refusal.channel, refusal.origin, refusal.request)

@@ -371,14 +371,14 @@ class WebListener(WebSession):
         if not self._has_ids and events.ids[-1] <= position.after(events.channel, events.shard):
             return bytes(events)  # the gap before a history that was asked for
         if not self._has_ids or self._cut_at == take:
-            self._cut(position, events)
+            self._cut(position, events, 0)
             return b""
         is_in_log_order = self._late_at != take
         if is_in_log_order and events.time_ms > position.times[events.shard]:
             position.advance(events.shard, events.time_ms)
         data, count = position.take(events, limits.SSE_IDS_BYTES_MAX)
         if count < len(events.ids):
-            self._cut(position, events)
+            self._cut(position, events, count)
         return data
 
     def _take_mark(self, position: Position, mark: _Mark) -> bytes:
@@ -397,8 +397,9 @@ class WebListener(WebSession):
         if events.first.ms <= self.backend.query(events.shard, AppliedTime()):
             events.time_ms = events.first.ms
 
-    def _cut(self, position: Position, events: Events) -> None:
-        """Omits further events from the queued output, and has this channel's read from history later."""
+    def _cut(self, position: Position, events: Events, sent: int) -> None:
+        """Omits the events after the first `sent` from the queued output, and has them read from history later."""
+        self.counters.apps.add_delivered(events.channel, sent - len(events.ids))
         self._cut_at = self.complete_takes
         if events.channel not in self.subscribed["bus"]:  # it was withdrawn since
             return

@@ -86,7 +86,6 @@ class AppTraffic(Struct):
     received_bytes: int = 0
     sent_bytes: int = 0
     api_requests: int = 0
-    published_events: int = 0
     stream_reads: int = 0
     stream_messages: int = 0
 

@@ -32,10 +32,12 @@ from riverbus.commands import (
 from riverbus.core.access.logins import host_of
 from riverbus.core.access.tokens import Tokens
 from riverbus.core.access.users import USERS_SHARD
+from riverbus.core.model.app_usage import DELIVERIES, PUBLISHED
 from riverbus.core.model.counters import ACCESS_UNCONFIRMED, NODE_UNFIT, WEB_FULL, WEB_TOO_FAST
 from riverbus.core.model.glob import literal
 from riverbus.core.model.presence import MemberChange
 from riverbus.core.model.shares import is_within_share
+from riverbus.core.model.tenants import OUTSIDE
 from riverbus.core.ports.interfaces import Done, Output
 from riverbus.core.pusher import client_events, debug_log, grants, search, subscribing, withdrawals
 from riverbus.core.pusher.client_events import ClientWebhookEvents
@@ -78,6 +80,7 @@ _POLL_S = 1.0
 _CUT_OFF = Failure(4200, Cause.NO_MAJORITY())  # the client may try another node at once
 _READER_CUT_OFF = NotAccepted(str(_CUT_OFF.message))
 _NO_TRAFFIC = AppTraffic()
+_NO_USAGE = {PUBLISHED: 0, DELIVERIES: 0}  # Prometheus would miss the first increase of a counter that is absent
 
 
 class PusherService:
@@ -182,6 +185,7 @@ class PusherService:
         self.apps = apps
         self.by_id = {app.id: app for app in apps.values()}
         self._by_prefix = self._by_stream_prefix = None
+        self.registry.counters.apps.follow(apps.values())
         self.built_in = next((app for app in apps.values() if app.is_local), None)
         self.has_several_apps = sum(not app.is_local for app in apps.values()) > 1
         keys = [*changed, *(key for key in old if key not in apps)]
@@ -258,9 +262,13 @@ class PusherService:
                 self.presence.occupy(session, channel)
 
     def status(self, only: str | None = None) -> dict[str, dict[str, int]]:
-        """Returns the traffic of each app by id, or only of the app with this id."""
+        """Returns the traffic and usage of each tenant by id, or only of the app with this id."""
         ids = self.by_id if only is None else self.by_id.keys() & {only}
-        return {app_id: asdict(self.traffic.get(app_id, _NO_TRAFFIC)) for app_id in ids}
+        usage = self.registry.counters.apps.totals()
+        found = {it: asdict(self.traffic.get(it, _NO_TRAFFIC)) | _NO_USAGE | usage.get(it, {}) for it in ids}
+        if only is None and found:
+            found[OUTSIDE] = _NO_USAGE | usage.get(OUTSIDE, {})
+        return found
 
     def refusal(self, key: str) -> Failure | None:
         """Returns why nobody can connect by this key, or None."""

@@ -419,7 +419,10 @@ class WebSession(Subscriber):
 
     def own_part(self, frames: SparingFrames) -> bytes:
         """Returns shared frames without the events that exclude this client's sockets. `take` calls it."""
-        return frames.without(self.sockets)
+        own, left_out = frames.without(self.sockets)
+        if left_out:
+            self.counters.apps.add_delivered(self.app.prefix, -left_out)
+        return own
 
     def on_writable(self) -> None:
         super().on_writable()

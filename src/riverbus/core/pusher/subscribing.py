@@ -346,6 +346,7 @@ def confirm(session: WebSession, wanted: Join, channel: bytes, past: Past, answe
     if cached is not None and start == cached.id.previous() and _may_spare(session, cached):
         # The client was excluded from this event as its sender. It has left the channel since, and may have lost it.
         session.send(bytes(session.encoder.deliver("bus", channel, None, cached.id, [cached.body])))
+        session.counters.apps.add_delivered(channel, 1)
     elif start != end:
         session.need_catch_up().restart(("bus", channel, None), start)
         session.want_turn()

@@ -24,6 +24,7 @@ from riverbus.core.delivery.cluster_query import Answered
 from riverbus.core.delivery.reports import NO_ANSWER, Inquiry, NodeReport, ask_gateways
 from riverbus.core.delivery.subscriber import Delivery
 from riverbus.core.loop.steps import Task
+from riverbus.core.model.app_usage import AppTotals
 from riverbus.core.model.budgets import Fill, fullest
 from riverbus.core.model.counters import Counters, LostHistory, Totals
 from riverbus.core.model.status import GatewaysStatus, GatewayStatus, LostEdge, SessionsStatus, Usage, summed
@@ -194,7 +195,7 @@ class Gateways:
         self.lease_requests: dict[int, float] = {}
         self.at_edges: Counters | None = None
         self._rejected = {True: 0, False: 0}  # by `is_worker`
-        self._apps: Totals = {}  # of workers
+        self._apps = AppTotals()  # of workers
         self._totals = GatewaysStatus()
         self._poll, self._poll_at = 0, 0.0
         self._is_refreshing = False
@@ -243,7 +244,8 @@ class Gateways:
             self._slowlog.keep(slow)
         if feed.is_worker:
             for app, more in report.apps.items():
-                self._apps[app] = summed(self._apps.get(app, {}), more)
+                for key, count in more.items():
+                    self._apps.add(app, key, count)
             used, before = report.gauges.usage, linked.gauges.usage
             self._totals.workers_user_s += used.user_s - before.user_s
             self._totals.workers_system_s += used.system_s - before.system_s
@@ -359,11 +361,13 @@ class Gateways:
 
     def with_apps(self, own: Totals) -> Totals:
         """Returns each app's traffic and connections: the node's `own` plus those of its workers."""
-        gauges = self._gauges(is_worker=True)
-        return {
-            app: summed(traffic, {**self._apps.get(app, {}), "connected": sum(it.apps.get(app, 0) for it in gauges)})
-            for app, traffic in own.items()
-        }
+        more = [*self._apps.by_app.items()]
+        more += [(app, {"connected": n}) for it in self._gauges(is_worker=True) for app, n in it.apps.items()]
+        total = dict(own)
+        for app, figures in more:
+            if app in total:
+                total[app] = summed(total[app], figures)
+        return total
 
     def status(self) -> GatewaysStatus:
         """Returns the status of the linked gateways and the lost edges, without `at_edges`."""

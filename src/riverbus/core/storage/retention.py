@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from functools import cache, partial
 from math import inf
 from typing import NamedTuple
 
@@ -28,15 +29,19 @@ from riverbus.core.loop.timers import Timers
 from riverbus.core.model.levels import SERVED_MIN
 from riverbus.core.model.rules import UNLIMITED, Rules, fitted_budget
 from riverbus.core.model.shares import fair_level
+from riverbus.core.model.shortages import Lack, Shortage
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.store import RANKED_FROM
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.sweeping import claimed_bytes
+from riverbus.core.storage.stored_by_app import largest_apps
 from riverbus.limits import MIB
 
 LACKS = ("memory", "disk")
 REASONS = ("count", "bytes", "age", *LACKS)
 RECENT_S = 60.0  # a warning stays for so long after the last cut or refusal
+APP_STORAGE = "storage of apps"  # the subject of a warning
+_NAMED_MAX = 5  # apps in that warning
 _COUNT_S = 0.5
 _RANKED_PER_TICK = 8192  # channels, which take some milliseconds
 _MARGIN_PARTS = 32
@@ -127,8 +132,8 @@ class DiskBudget:
             return {}
         return {
             "small disk": f"history takes more than a third of the smallest voter's disk, which is "
-            f"{fitting / MIB:.0f} MiB: enlarge that disk and reload, set limits.stored above what is stored, or "
-            "delete what you no longer need"
+            f"{fitting / MIB:.0f} MiB{largest_apps(self._shards)['disk']}: enlarge that disk and reload, set "
+            "limits.stored above what is stored, or delete what you no longer need"
         }
 
 
@@ -151,6 +156,8 @@ class Retention:
         self._short: dict[str, dict[int, tuple[float, int]]] = {lack: {} for lack in LACKS}
         self._refused_at = dict.fromkeys(LACKS, -inf)  # when a write to a key or stream was refused last
         self._keys_refused_at = -inf
+        self._seen_refusals: dict[int, dict[Shortage, int]] = {}  # by shard
+        self._capped_at: dict[str, float] = {}  # by app: when its own `storage` refused a write last
 
     def on_tick(self) -> None:
         self._balance([shard for shard in self._shards if shard.replica.is_leader])
@@ -234,8 +241,14 @@ class Retention:
         counts = (cut.count, cut.bytes, cut.age, cut.memory, cut.disk, *refusals, kept.refused)
         seen_machine, seen_counts = self._seen.get(shard.number, (None, ()))
         self._seen[shard.number] = machine, counts
+        refused_before = self._seen_refusals.get(shard.number, {})
+        refused_now = self._seen_refusals[shard.number] = {**shard.store.refusals}
         if seen_machine is not machine or not replica.has_committed_in_term:
             return  # entries that a start replays were counted before the restart
+        if refused_now != refused_before:
+            for (app_id, limit), _ in refused_now.items() - refused_before.items():
+                if limit is Lack.STORAGE:
+                    self._capped_at[app_id] = self._timers.now
         growth = [now - before for now, before in zip(counts, seen_counts, strict=True)]
         *dropped, by_memory, by_disk, refused_keys = growth
         if refused_keys:
@@ -254,6 +267,7 @@ class Retention:
         """Returns, by subject, what a lack of memory or disk has lately cut or refused, each with its remedy."""
         now = self._timers.now
         found = {}
+        largest = cache(partial(largest_apps, self._shards))  # only computed if there is a warning
         retained = self._shards[0].replica.machine.rules.shard_bytes_max * len(self._shards) / MIB
         cure = f"raise limits.retained, which is {retained:.4g} MiB"
         fitting = min(filter(None, self._agreement.capacities), default=inf) / MIB
@@ -262,25 +276,32 @@ class Retention:
             if fitting < min(retained, (self._stored() or 0) / MIB):
                 found["stored"] = (
                     f"more is stored than fits the memory of the smallest voter, which has room for {fitting:.4g} "
-                    "MiB: give it more memory, or delete what you no longer need"
+                    f"MiB{largest()['memory']}: give it more memory, or delete what you no longer need"
                 )
         if now - self._refused_at["memory"] < RECENT_S:
             found["memory"] = (
-                "keys and streams have used up their memory: SET, XADD and other writes that need more are refused; "
-                f"{cure}, or delete what you no longer need"
+                f"keys and streams have used up their memory{largest()['memory']}: SET, XADD and other writes that "
+                f"need more are refused; {cure}, or delete what you no longer need"
             )
         disk_cure = f"raise limits.stored, which is {self._shards[0].store.stored_budget / MIB:.7g} MiB"
         if now - self._refused_at["disk"] < RECENT_S:
             found["disk budget"] = (
-                "history on disk has used up its space: XADD and publishes to channels on disk are refused; "
-                f"{disk_cure}, or delete what you no longer need"
+                f"history on disk has used up its space{largest()['disk']}: XADD and publishes to channels on disk are "
+                f"refused; {disk_cure}, or delete what you no longer need"
             )
         for lack, subject, advice in (("memory", "history", cure), ("disk", "history on disk", disk_cure)):
             if reaches := [reach_ms for at, reach_ms in self._short[lack].values() if now - at < RECENT_S]:
                 found[subject] = (
-                    f"history is trimmed early because of insufficient {lack}: some channels retain only "
-                    f"{min(reaches) / 1000:g} s, regardless of their rules; {advice}"
+                    f"history is trimmed early because of insufficient {lack}{largest()[lack]}: some channels retain "
+                    f"only {min(reaches) / 1000:g} s, regardless of their rules; {advice}"
                 )
+        if capped := sorted(app_id for app_id, at in self._capped_at.items() if now - at < RECENT_S):
+            names = ", ".join(f"app {app_id}" for app_id in capped[:_NAMED_MAX])
+            names += f" and {len(capped) - _NAMED_MAX} more" if len(capped) > _NAMED_MAX else ""
+            found[APP_STORAGE] = (
+                f"writes are refused because {names} reached the limit in the app's `storage` setting: raise "
+                "that setting, or delete what the app no longer needs"
+            )
         if now - self._keys_refused_at < RECENT_S:
             found["idempotency keys"] = (
                 "idempotency keys have used up their memory: publishes with new keys are refused; "

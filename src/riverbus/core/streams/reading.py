@@ -149,8 +149,10 @@ class PageReader:
             self.client.answer(page, None)
 
     def count_delivered(self, page: StreamPage) -> None:
+        counters = self.service.pusher.registry.counters
         for _, _, bodies in page.runs:
-            self.service.pusher.registry.counters.delivered_messages += len(bodies)
+            counters.delivered_messages += len(bodies)
+            counters.apps.add_delivered(self.read.key, len(bodies))
 
     def fail(self, error: BusError | BadRequest) -> None:
         if self.client is not None:

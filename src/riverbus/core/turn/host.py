@@ -80,6 +80,7 @@ class ReplicaHost:
         self._local = engine.local
         self._registry = registry = engine.registry
         self._journal = registry.journal
+        self._usage = registry.counters.apps
         self._reservations = reservations
         self._touch = touch
         self.batches = engine.batches
@@ -225,8 +226,11 @@ class ReplicaHost:
         self._follow_commit(shard, index, applied)
 
     def _follow_commit(self, shard: Shard, index: int, applied: AppliedEntry) -> None:
-        """Wakes the reads and writes that were waiting for this commit, and acts on changed channel rules."""
+        """Counts the entry's messages, wakes the reads and writes that waited for it, and acts on changed rules."""
         engine = self._engine
+        for batch in applied.results:
+            if batch.origin == self._origin or (engine.feeds.is_on and engine.feeds.has_submitted(shard.number, batch)):
+                self._usage.add_runs(batch.appended)
         if not applied.results:  # possibly a new leader's first entry, for which reads and writes are waiting
             shard.barriers.ask_again(engine.timers.now)
             engine.mark(shard.number)

@@ -124,7 +124,16 @@ class _App(TypedDict):
     enabled: bool
 
 
-class AppSummary(_App):
+class TenantUsage(TypedDict, total=False):
+    """Figures of the whole cluster. The counters begin when each process starts. Nodes of 0.9 send none of them."""
+
+    published: int
+    deliveries: int
+    stored_bytes: dict[str, int]  # in "memory" and on "disk"
+    refusals: dict[str, int]  # by reason
+
+
+class AppSummary(_App, TenantUsage):
     connections: int  # in the whole cluster
 
 
@@ -132,6 +141,7 @@ class AppsAnswer(TypedDict):
     """The answer to GET /api/apps."""
 
     apps: list[AppSummary]
+    outside: NotRequired[TenantUsage]  # of everything that belongs to no app
     uncounted: list[str]  # the nodes and gateways that gave no count
 
 

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections import Counter
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, TypeVar, cast
@@ -24,13 +23,26 @@ from riverbus.commands import AppRemove, AppSet
 from riverbus.core.access.apps import AppRow, AppTable, generated_prefix
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.feeds.apps import APPS_IN_FORCE, InForce
+from riverbus.core.model.app_usage import DELIVERIES, PUBLISHED, REFUSALS, STORED, parts_of
+from riverbus.core.model.counters import Totals
 from riverbus.core.model.rules import COMMANDED, CONFIGURED
+from riverbus.core.model.status import summed
+from riverbus.core.model.tenants import OUTSIDE
+from riverbus.core.observe.health import with_stored
 from riverbus.core.ports.writes import submit_one
 from riverbus.features import GENERATED_PREFIXES
 from riverbus.messages import ErrorReply, OutcomeUnknown
 from riverbus.messages.pusher import decode_json
 from riverbus.messages.tokens import Rights, issue
-from riverbus.runtime.admin.answers import AppAnswer, AppChange, AppRemoval, AppsAnswer, AppSettings, AppSummary
+from riverbus.runtime.admin.answers import (
+    AppAnswer,
+    AppChange,
+    AppRemoval,
+    AppsAnswer,
+    AppSettings,
+    AppSummary,
+    TenantUsage,
+)
 from riverbus.runtime.admin.refusal import Refusal, refusing
 from riverbus.runtime.config import added_apps
 from riverbus.runtime.config.added_apps import BadSettings, Fields, fields_of
@@ -65,18 +77,27 @@ _token_requests = msgspec.json.Decoder(_TokenRequest)
 
 async def list_apps(node: AdminNode, given: Given) -> AppsAnswer:
     engine = await _current(node)
-    connections, uncounted = await _connections(node, {})
+    figures, uncounted = await _figures(node, {})
+    with_stored(engine, figures)
     configured, rows = {section.id: section for section in node.config.app}, engine.view.apps.present
     found = []
     for app in engine.pusher.by_id.values():
         source, name = _source_of(node, app.id), ""
         if source != BUILT_IN_SOURCE:
             name = fields_of(rows[app.id].settings).get("name", "") if source == COMMANDED else configured[app.id].name
-        about = AppSummary(
-            id=app.id, key=app.key, name=name, source=source, enabled=app.is_enabled, connections=connections[app.id]
-        )
-        found.append(about)
-    return AppsAnswer(apps=found, uncounted=uncounted)
+        own = figures.get(app.id, {})
+        about = {"id": app.id, "key": app.key, "name": name, "source": source, "enabled": app.is_enabled}
+        found.append(cast("AppSummary", {**about, "connections": own.get("connected", 0), **_usage_of(own)}))
+    return AppsAnswer(apps=found, outside=_usage_of(figures.get(OUTSIDE, {})), uncounted=uncounted)
+
+
+def _usage_of(figures: Mapping[str, int]) -> TenantUsage:
+    return TenantUsage(
+        published=figures.get(PUBLISHED, 0),
+        deliveries=figures.get(DELIVERIES, 0),
+        stored_bytes={"memory": 0, "disk": 0} | parts_of(figures, STORED),
+        refusals=parts_of(figures, REFUSALS),
+    )
 
 
 async def show_app(node: AdminNode, given: Given) -> AppAnswer:
@@ -91,8 +112,9 @@ async def show_app(node: AdminNode, given: Given) -> AppAnswer:
         section = added_apps.section_of(
             fields | {"client_events": BUILT_IN.has_client_events, "open_history": BUILT_IN.open_history}
         )
-    connections, uncounted = await _connections(node, {"app": app_id})
-    return AppAnswer(**_about(node, section, source), connections=connections[app_id], uncounted=uncounted)
+    figures, uncounted = await _figures(node, {"app": app_id})
+    connections = figures.get(app_id, {}).get("connected", 0)
+    return AppAnswer(**_about(node, section, source), connections=connections, uncounted=uncounted)
 
 
 async def make_token(node: AdminNode, given: Given) -> object:
@@ -364,12 +386,12 @@ def _http_of(node: AdminNode) -> str:
     return f"{'https' if http.tls.is_on else 'http'}://{address}"
 
 
-async def _connections(node: AdminNode, given: Mapping[str, str]) -> tuple[Counter[str], list[str]]:
-    """Returns each app's number of connections in the cluster, and the nodes and gateways that gave no count."""
-    found, silent = await _ask(node, "apps", given, dict[str, dict[str, int]])
-    total = Counter[str]()
+async def _figures(node: AdminNode, given: Mapping[str, str]) -> tuple[Totals, list[str]]:
+    """Returns each tenant's connections and counters in the cluster, and the nodes and gateways that gave none."""
+    found, silent = await _ask(node, "apps", given, Totals)
+    total: Totals = {}
     for apps in found.values():
-        total.update({app_id: traffic["connected"] for app_id, traffic in apps.items()})
+        total |= {app_id: summed(total.get(app_id, {}), figures) for app_id, figures in apps.items()}
     return total, silent
 
 

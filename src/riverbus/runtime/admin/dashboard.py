@@ -53,6 +53,10 @@ def _latency(title: str, name: str) -> Panel:
     return Panel(title, tuple((quantile(share, name), f"p{share * 100:g}") for share in (0.5, 0.99)), "s")
 
 
+def _top_apps(title: str, query: str, unit: str, legend: str = "{{app_id}}") -> Panel:
+    return Panel(title, ((f"topk(10, {query} > 0)", legend),), unit)
+
+
 FIRST = (
     Panel("Nodes that can commit", ((f"sum(riverbus_node_ready{{{_ALL}}})", "ready"),)),
     Panel(
@@ -100,13 +104,26 @@ FIRST = (
         f"sum by (instance) ({rate('riverbus_loop_work_seconds_total')})",
         "percentunit",
     ),
+    _top_apps("Apps that publish the most", f"sum by (app_id) ({rate('riverbus_app_published_events_total')})", "ops"),
+    _top_apps("Apps with the most deliveries", f"sum by (app_id) ({rate('riverbus_app_deliveries_total')})", "ops"),
+    _top_apps(
+        "Apps that store the most",
+        f"sum by (app_id) (max by (job, app_id, medium) (riverbus_app_stored_bytes{{{_ALL}}}))",
+        "bytes",
+    ),
+    _top_apps(
+        "Refusals by app",
+        f"sum by (app_id, reason) ({rate('riverbus_app_refusals_total')})",
+        "ops",
+        "{{app_id}} {{reason}}",
+    ),
 )
 ROWS: dict[str, Sequence[Row]] = {
     "Node": (*metrics.NODE, metrics.PEERS, *metrics.HISTOGRAMS, *metrics.LATENCIES),
     "Clients and messages": (*metrics.SESSIONS, *metrics.LABELLED),
     "Workers and edges": (*metrics.GATEWAYS, *metrics.EDGE),
     "Budgets": metrics.BUDGETS,
-    "Apps": metrics.APPS,
+    "Apps": (*metrics.APPS, *metrics.APP_PARTS),
     "Webhooks": metrics.WEBHOOKS,
     "Outboxes": metrics.OUTBOXES,
     "Shards": metrics.SHARDS,
@@ -122,7 +139,7 @@ def panel_of(row: Row) -> Panel:
     labels = "{{instance}}" + (f" {{{{{row.label}}}}}" if row.label else "")
     if row in metrics.SHARDS:
         labels += " {{shard}}"
-    elif row in metrics.APPS:
+    elif row in ROWS["Apps"]:
         labels += " {{app_id}}"
     elif row is metrics.PEERS:
         labels += " to {{peer}}"

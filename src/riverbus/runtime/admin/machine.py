@@ -30,6 +30,7 @@ from riverbus.core.model.levels import features_above
 from riverbus.core.model.membership import name_of
 from riverbus.core.model.status import Status
 from riverbus.core.observe.health import outboxes_status
+from riverbus.core.storage.stored_by_app import largest_apps
 from riverbus.runtime.admin.members import lacking
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.machine import memory_of
@@ -153,6 +154,7 @@ class MachineWatch:
             edges_lost=status.gateways.lost,
             workers_ended=Counter(it.title for it in ended if it.is_worker and engine.time() - it.until < _HELD_S),
             budgets=status.budgets,
+            largest_apps=largest_apps(engine.shards),
             lasting_work=work_shares(self._work, LOOP_MINUTES * _MINUTE_S),
         )
 

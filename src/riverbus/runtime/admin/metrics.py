@@ -22,12 +22,14 @@ from prometheus_client.core import (
 )
 from prometheus_client.registry import Collector
 
-from riverbus.core.model.counters import Counters, Latency
+from riverbus.core.model.app_usage import OUTSIDE_LABEL, REFUSALS, STORED, parts_of
+from riverbus.core.model.counters import Counters, Latency, Totals
 from riverbus.core.model.membership import name_of
 from riverbus.core.model.status import BasicStatus, GatewaysStatus, Status
 from riverbus.runtime.turn import Histogram
 
 FAMILIES_PER_STEP = 64
+_MANY_SAMPLES = 256  # a family with more, such as one for each of 1,000 apps, ends its step
 
 
 class Row(NamedTuple):
@@ -212,11 +214,30 @@ APPS = (
     Row(
         "published_events",
         "riverbus_app_published_events_total",
-        "Events published through the HTTP API, counted once per channel",
+        "Messages published to the app's channels and streams by any protocol, counted once per channel. A node also "
+        "counts those of its edges",
+    ),
+    Row(
+        "deliveries",
+        "riverbus_app_deliveries_total",
+        "Messages of the app's channels and streams that were sent to subscribers and readers of any protocol",
     ),
     Row("stream_reads", "riverbus_app_stream_reads_total", "GET and HEAD requests for the app's streams"),
     Row("stream_messages", "riverbus_app_stream_messages_total", "Messages appended to the app's streams over HTTP"),
 )
+APP_REFUSALS = Row(
+    REFUSALS,
+    "riverbus_app_refusals_total",
+    "Refused requests, commands and connections of the app, by reason",
+    label="reason",
+)
+APP_STORED = Row(
+    STORED,
+    "riverbus_app_stored_bytes",
+    "Bytes that the app stores in memory or on disk. Every node reports the same value",
+    label="medium",
+)
+APP_PARTS = (APP_REFUSALS, APP_STORED)  # each has the label `app_id` besides its own, and omits zeros
 BUDGETS = (
     Row(
         "used",
@@ -418,8 +439,12 @@ class Metrics(Collector):
         """Yields the text in short steps. The first one only reads the values, so all are of the same moment."""
         families = list(self.collect())
         yield b""
-        for at in range(0, len(families), FAMILIES_PER_STEP):
-            yield generate_latest(_Collected(families[at : at + FAMILIES_PER_STEP]))
+        step: list[Metric] = []
+        for family in families:
+            step.append(family)
+            if family is families[-1] or len(step) == FAMILIES_PER_STEP or len(family.samples) > _MANY_SAMPLES:
+                yield generate_latest(_Collected(step))
+                step = []
 
     def collect(self) -> Iterable[Metric]:
         status = self._status()
@@ -434,7 +459,7 @@ class Metrics(Collector):
                     "riverbus_cluster", "ID of the cluster that this node belongs to", {"id": cluster_id}
                 )
             yield from _families(SESSIONS, {"": status.sessions})
-            yield from _families(APPS, status.apps, "app_id")
+            yield from _of_apps(status.apps)
             yield from _families(BUDGETS, status.budgets, "budget")
             for row in LABELLED:
                 yield from _family(row, attrgetter(row.field)(status), row.label)
@@ -476,6 +501,23 @@ def _of_node(status: BasicStatus) -> Iterable[Metric]:
         yield from _families(LOG, {"": status.log})
 
 
+def _of_apps(apps: Totals) -> Iterable[Metric]:
+    labelled = {app_id or OUTSIDE_LABEL: figures for app_id, figures in apps.items()}
+    yield from _families(APPS, labelled, "app_id")
+    for row in APP_PARTS:
+        family = _empty_family(row, ["app_id", row.label])
+        for app_id, figures in labelled.items():
+            for part, value in parts_of(figures, row.field).items():
+                family.add_metric([app_id, part], value)
+        if family.samples:
+            yield family
+
+
+def _empty_family(row: Row, labels: list[str]) -> CounterMetricFamily | GaugeMetricFamily:
+    kind = CounterMetricFamily if row.name.endswith("_total") else GaugeMetricFamily
+    return kind(row.name, row.help, labels=labels)
+
+
 def _families(rows: Iterable[Row], parts: Mapping[str, object], label: str = "") -> Iterable[Metric]:
     """A metric for each row. `parts` has a part of the status for each value of the label."""
     for row in rows:
@@ -488,8 +530,7 @@ def _families(rows: Iterable[Row], parts: Mapping[str, object], label: str = "")
 
 def _family(row: Row, values: Mapping[str, float | None], label: str) -> Iterable[Metric]:
     """The row's metric, unless it has no value."""
-    kind = CounterMetricFamily if row.name.endswith("_total") else GaugeMetricFamily
-    family = kind(row.name, row.help, labels=[label] if label else [])
+    family = _empty_family(row, [label] if label else [])
     for key, value in values.items():
         if value is not None:
             family.add_metric([key], value * row.scale)

@@ -132,7 +132,7 @@ class Api:
 
     def _on_published(self, exchanges: Sequence[Exchange], outcomes: Sequence[list[bytes] | BusError]) -> None:
         receipts = [
-            self._receipt(exchange.app, outcome) if isinstance(outcome, list) else failure(outcome)
+            self._receipt(outcome) if isinstance(outcome, list) else failure(outcome)
             for exchange, outcome in zip(exchanges, outcomes, strict=True)
         ]
         respond(exchanges, receipts)
@@ -152,7 +152,7 @@ class Api:
         self._turn.enter()
         self._admit(exchange, events)
         ids = await self._turn.call(publishing.publish, self._core.registry, exchange.app, events)
-        return msgspec.structs.replace(_ACCEPTED, headers=self._receipt(exchange.app, ids).headers)
+        return msgspec.structs.replace(_ACCEPTED, headers=self._receipt(ids).headers)
 
     def _admit(self, exchange: Exchange, events: Sequence[NewEvent]) -> bool:
         """Applies the request's headers and the app's rate. True if an event asks for `info`. Raises BadRequest."""
@@ -179,7 +179,6 @@ class Api:
         if self._rates.is_over(app.id, app.events_per_second, self._core.time(), len(event.targets())):
             raise _too_fast(app)
         ids: list[bytes] = await self._turn.call(publishing.publish, self._core.registry, app, [event])
-        self._receipt(app, ids)
         return ids
 
     async def _publish_with_info(self, app: App, events: Sequence[NewEvent], is_batch: bool) -> Response:
@@ -189,11 +188,9 @@ class Api:
         ids = await self._turn.call(publishing.publish, self._core.registry, app, events)
         found = [{} if isinstance(each, BaseException) else each for each in await queries]
         info = {"batch": [next(iter(each.values()), {}) for each in found]} if is_batch else {"channels": found[0]}
-        return self._receipt(app, ids, msgspec.json.encode(info))
+        return self._receipt(ids, msgspec.json.encode(info))
 
-    def _receipt(self, app: App, ids: Sequence[bytes], body: bytes = b"{}") -> Response:
-        if (traffic := self._core.pusher.traffic.get(app.id)) is not None:  # a reload may have removed the app
-            traffic.published_events += len(ids)
+    def _receipt(self, ids: Sequence[bytes], body: bytes = b"{}") -> Response:
         return Response(200, body, JSON, (f"riverbus-ids: {b', '.join(ids).decode()}",))
 
     # --- channels and users -------------------------------------------------------------------------------------------
