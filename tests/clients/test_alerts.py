@@ -34,6 +34,7 @@ ABOUT_SPEED = ("RiverbusSlowDisk", "RiverbusLoopHeld", "RiverbusSlowPublishes")
 
 # Of a healthy cluster that no backend asks, and that runs no scripts.
 EMPTY = {"Drops 0", "riverbus_api_answers_total 0", "riverbus_slow_path_scripts_total 0"}
+EMPTY |= {"Refusals by app 0", "riverbus_app_refusals_total 0"}
 
 # No browser comes, so it is never called.
 IDLE_WEBHOOK = """
@@ -178,6 +179,26 @@ def test_each_budget_fires_one_alert_which_has_its_remedy(tmp_path: Path) -> Non
     check(tmp_path, *below, *above, story(filled("apps", 85), {}) | {"alert_rule_test": [worded]})
 
 
+@pytest.mark.parametrize(("budget", "largest"), [("retained", "shop"), ("disk", "blog")])
+def test_an_alert_about_memory_or_disk_names_the_largest_app(tmp_path: Path, budget: str, largest: str) -> None:
+    sizes = {("shop", "memory"): 5, ("blog", "memory"): 2, ("blog", "disk"): 4, ("(outside)", "memory"): 9}
+    stored = {
+        f'riverbus_app_stored_bytes{AT}, app_id="{app_id}", medium="{medium}"}}': f"{size}x60"
+        for (app_id, medium), size in sizes.items()
+    }
+    instance = {"instance": "a"} if budget == "disk" else {}
+    where = instance.get("instance", "riverbus")
+    expected = {
+        "exp_labels": {"job": "riverbus", "budget": budget, "severity": "warning", **instance},
+        "exp_annotations": {
+            "summary": f"{where} is at 85% of its limit for {budget}. The largest app is {largest}.",
+            "description": f"What to do: {BUDGETS[budget].remedy}. See docs/operate/growing.md.",
+        },
+    }
+    worded = {"eval_time": "15m", "alertname": "RiverbusBudgetNearlyFull", "exp_alerts": [expected]}
+    check(tmp_path, story(filled(budget, 85) | stored, {}) | {"alert_rule_test": [worded]})
+
+
 def test_no_backup_is_missed_if_there_never_was_one_or_another_node_served_it(tmp_path: Path) -> None:
     other = {f'{BACKUP}{{job="riverbus", instance="b"}}': "0x1000 60000x600"}
     cases = {f"{BACKUP}{AT}}}": "0x1600"}, PLANTED["RiverbusNoBackup"] | other
@@ -230,6 +251,8 @@ async def test_a_healthy_cluster_under_load_fires_nothing_and_fills_the_dashboar
         begun, before = time.monotonic(), await scrape()
         for _ in range(20):
             await asyncio.gather(*(bus.publish(f"alerts {number}", b"x" * 100) for number in range(200)))
+        await bus.execute("XADD", "1:jobs", "*", "a", "b")
+        await bus.execute("XRANGE", "1:jobs", "-", "+")
         await bus.execute("BUS.OUTBOX", "PUBLISH", "shop", 1, "token", "RESET", 0, 0)
         minutes, after = (time.monotonic() - begun) / 60, await scrape()
     series = {}

@@ -74,3 +74,23 @@ def test_a_full_loop_is_shown_at_once_and_is_a_finding_when_it_lasts(largest: st
     assert line.endswith("61%")
     [finding] = examine(with_node("2", lasting_work=work))
     assert finding.cure.startswith(LOOP_REMEDIES[largest])
+
+
+@pytest.mark.parametrize(
+    ("reported", "largest"),
+    [
+        ({"budgets": {"retained": Fill(85, 100)}}, "shop"),
+        ({"budgets": {"memory": Fill(95, 100)}}, "shop"),
+        ({"budgets": {"stored": Fill(85, 100)}}, "blog"),
+        ({"budgets": {"disk": Fill(85, 100)}}, "blog"),
+        ({"why_disk_full": "no space"}, "blog"),
+        ({"disk_full_s": 60.0}, "blog"),
+        ({"budgets": {"files": Fill(85, 100)}}, None),
+    ],
+)
+def test_a_finding_about_memory_or_disk_names_the_largest_app(reported: dict[str, object], largest: str | None) -> None:
+    facts = with_node("1", largest_apps={"memory": " (shop)", "disk": " (blog)"}, **reported)
+    [finding] = examine(facts)
+    texts = [finding.what, *(gauge.amount for gauge in gauges(facts.machines.values()) if gauge.is_nearly_full)]
+    for text in texts:
+        assert [name for name in ("shop", "blog") if name in text] == ([largest] if largest else [])

@@ -349,7 +349,7 @@ async def test_the_commands_take_a_secret_from_input_or_a_variable(tmp_path) -> 
         made = json.loads(await site.command("app", "add", "--json"))
         assert await site.publish(made) == 200
         await site.command("app", "remove", made["id"])
-        assert await site.command("app", "list") == "7\tShop\tshop-key\tcommand\tyes\t0\n"
+        assert await site.command("app", "list") == "7\tShop\tshop-key\tcommand\tyes\t0\t0\t0\t0\t0\n"
         assert SECRET not in await site.command("app", "set", "7", SECRET, code=2)
         assert "must hold a secret" in await site.command("app", "add", "--secret-variable", "UNSET", code=2)
         assert "must have a value" in await site.command("app", "set", "7", "secret=", code=2)

@@ -94,12 +94,13 @@ async def test_each_app_has_its_own_traffic() -> None:
                 await backend.post("/events", EVENT | more)
                 await client.recv()
             await front.client.post("/apps/blog/events", json=EVENT)
-            shop, blog = front.server.pusher.status().values()
+            shop, blog, _outside = front.server.pusher.status().values()
         assert 5000 < shop.pop("sent_bytes") < 6000
         assert 0 < shop.pop("received_bytes") < 100
         assert (shop.pop("stream_reads"), shop.pop("stream_messages")) == (0, 0)
+        assert shop.pop("deliveries") == 3
         assert shop == {"connected": 1, "opened": 1, "received_messages": 1, "api_requests": 3, "published_events": 4}
-        assert not any(blog.values())
+        assert {name: count for name, count in blog.items() if count} == {"refusals.signature_missing": 1}
 
 
 async def test_a_route_with_a_trailing_slash_is_not_taken_for_a_prefix() -> None:

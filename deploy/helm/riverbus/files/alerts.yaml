@@ -28,7 +28,7 @@ groups:
         for: 0m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} rejects publishes because its disk is full."
+          summary: "{{ $labels.instance }} rejects publishes because its disk is full.{{ range printf \"topk(1, sum by (app_id) (max by (app_id, medium) (riverbus_app_stored_bytes{job='%s', medium=~'disk|memory', app_id!='(outside)'})))\" $labels.job | query }} The largest app is {{ .Labels.app_id }}.{{ end }}"
           description: "What to do: writes resume automatically once there is free space. Enlarge the disk, or free space outside the data directory (check df, df -i and quotas), or delete what you no longer need (`riverbus channels --sort bytes` lists the largest channels). See limits.disk_reserve. `riverbus doctor` has the details."
       - alert: RiverbusNotReady
         expr: "riverbus_node_ready == 0"
@@ -49,14 +49,14 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ or $labels.instance $labels.job }} is at {{ $value | humanizePercentage }} of its limit for {{ $labels.budget }}."
+          summary: "{{ or $labels.instance $labels.job }} is at {{ $value | humanizePercentage }} of its limit for {{ $labels.budget }}.{{ if eq $labels.budget \"retained\" }}{{ range printf \"topk(1, sum by (app_id) (max by (app_id, medium) (riverbus_app_stored_bytes{job='%s', medium=~'memory', app_id!='(outside)'})))\" $labels.job | query }} The largest app is {{ .Labels.app_id }}.{{ end }}{{ end }}{{ if eq $labels.budget \"memory\" }}{{ range printf \"topk(1, sum by (app_id) (max by (app_id, medium) (riverbus_app_stored_bytes{job='%s', medium=~'memory', app_id!='(outside)'})))\" $labels.job | query }} The largest app is {{ .Labels.app_id }}.{{ end }}{{ end }}{{ if eq $labels.budget \"stored\" }}{{ range printf \"topk(1, sum by (app_id) (max by (app_id, medium) (riverbus_app_stored_bytes{job='%s', medium=~'disk', app_id!='(outside)'})))\" $labels.job | query }} The largest app is {{ .Labels.app_id }}.{{ end }}{{ end }}{{ if eq $labels.budget \"disk\" }}{{ range printf \"topk(1, sum by (app_id) (max by (app_id, medium) (riverbus_app_stored_bytes{job='%s', medium=~'disk|memory', app_id!='(outside)'})))\" $labels.job | query }} The largest app is {{ .Labels.app_id }}.{{ end }}{{ end }}"
           description: "What to do: {{ if eq $labels.budget \"retained\" }}give the nodes more memory, and raise limits.retained if it is set, or delete what you no longer need{{ end }}{{ if eq $labels.budget \"presence\" }}give the nodes more memory, and raise limits.retained if it is set, or move some apps to another cluster{{ end }}{{ if eq $labels.budget \"web_offsets\" }}give the nodes more memory, and raise limits.retained if it is set, or move some apps to another cluster{{ end }}{{ if eq $labels.budget \"revocations\" }}give the nodes more memory, and raise limits.retained if it is set, or issue short-lived tokens instead of revoking tokens{{ end }}{{ if eq $labels.budget \"apps\" }}create new apps in another cluster{{ end }}{{ if eq $labels.budget \"app_ids\" }}give the nodes more memory, and raise limits.retained if it is set{{ end }}{{ if eq $labels.budget \"webhooks\" }}fix the backend that receives the webhooks, raise the webhook's `batch` setting, or give the nodes more memory, and raise limits.retained if it is set{{ end }}{{ if eq $labels.budget \"users\" }}use one ACL user for all clients that need the same permissions{{ end }}{{ if eq $labels.budget \"loaded_scripts\" }}change clients to pass values as script arguments instead of embedding them in the script's source{{ end }}{{ if eq $labels.budget \"connections\" }}raise limits.sessions and the open-file limit, or add edges{{ end }}{{ if eq $labels.budget \"web_connections\" }}raise limits.sessions and the open-file limit, or add edges{{ end }}{{ if eq $labels.budget \"client_memory\" }}raise limits.client_memory, or add edges{{ end }}{{ if eq $labels.budget \"subscriptions\" }}add edges, or add workers and raise limits.client_memory{{ end }}{{ if eq $labels.budget \"gateways\" }}add learners as upstream nodes for the edges{{ end }}{{ if eq $labels.budget \"memory\" }}add memory, run fewer workers, or lower limits.cache. Lowering limits.retained would drop history{{ end }}{{ if eq $labels.budget \"disk\" }}enlarge the disk, or free space outside the data directory, or delete what you no longer need (`riverbus channels --sort bytes` lists the largest channels){{ end }}. See docs/operate/growing.md."
       - alert: RiverbusHistoryNearlyFull
         expr: "max by (job) (max by (job, budget) (riverbus_budget_used{budget=~\"stored\"} / riverbus_budget_limit) >= 0.8)"
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "History on disk is at {{ $value | humanizePercentage }} of its limit. Near the limit, channels lose their oldest messages, and then XADD fails."
+          summary: "History on disk is at {{ $value | humanizePercentage }} of its limit. Near the limit, channels lose their oldest messages, and then XADD fails.{{ range printf \"topk(1, sum by (app_id) (max by (app_id, medium) (riverbus_app_stored_bytes{job='%s', medium=~'disk', app_id!='(outside)'})))\" $labels.job | query }} The largest app is {{ .Labels.app_id }}.{{ end }}"
           description: "What to do: raise limits.stored if the disks have free space, or delete what you no longer need (`riverbus channels --sort bytes` lists the largest channels). See docs/operate/growing.md."
       - alert: RiverbusFewDescriptors
         expr: "max by (job, instance, budget) (riverbus_budget_used{budget=~\"files\"} / riverbus_budget_limit) >= 0.8 or on (job, instance) (process_open_fds / process_max_fds > 0.9 and on (job, instance) riverbus_node_ready)"
@@ -231,14 +231,14 @@ groups:
         for: 0m
         labels: {severity: warning}
         annotations:
-          summary: "History is being trimmed early because memory is low, so subscribers that reconnect late miss messages."
+          summary: "History is being trimmed early because memory is low, so subscribers that reconnect late miss messages.{{ range printf \"topk(1, sum by (app_id) (max by (app_id, medium) (riverbus_app_stored_bytes{job='%s', medium=~'memory', app_id!='(outside)'})))\" $labels.job | query }} The largest app is {{ .Labels.app_id }}.{{ end }}"
           description: "Raise limits.retained, and give the nodes more memory if necessary."
       - alert: RiverbusWritesRefused
         expr: "max by (job, reason) (increase(riverbus_writes_refused_total[5m])) > 0"
         for: 0m
         labels: {severity: critical}
         annotations:
-          summary: "Writes are rejected with -OOM because the {{ $labels.reason }} limit has been reached."
+          summary: "Writes are rejected with -OOM because the {{ $labels.reason }} limit has been reached.{{ if eq $labels.reason \"memory\" }}{{ range printf \"topk(1, sum by (app_id) (max by (app_id, medium) (riverbus_app_stored_bytes{job='%s', medium=~'memory', app_id!='(outside)'})))\" $labels.job | query }} The largest app is {{ .Labels.app_id }}.{{ end }}{{ end }}{{ if eq $labels.reason \"disk\" }}{{ range printf \"topk(1, sum by (app_id) (max by (app_id, medium) (riverbus_app_stored_bytes{job='%s', medium=~'disk', app_id!='(outside)'})))\" $labels.job | query }} The largest app is {{ .Labels.app_id }}.{{ end }}{{ end }}"
           description: "Raise limits.retained (memory) or limits.stored (disk), or delete what you no longer need."
       - alert: RiverbusOtherCluster
         expr: "count by (job) (count by (job, id) (last_over_time(riverbus_cluster_info[1d]))) > 1"

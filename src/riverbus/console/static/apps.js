@@ -38,7 +38,7 @@ function all(page) {
       found && h('p', { class: 'soft' }, summary(found.apps, fitting, wanted)),
       found && uncounted(found),
       h('div', { class: 'rows apps' }, fitting.slice(0, shown).map(row),
-        !wanted && found?.apps.length > 0 && isUsed(found.outside) && outside(found.outside)),
+        !wanted && found?.outside && isUsed(found.outside) && outside(found.outside)),
       fitting.length > shown && h('p', {}, h('button', { type: 'button', class: 'plain', onclick: () => { shown += 2 * SHOWN; draw() } },
         `Show more (${count(fitting.length - shown)} left)`)))
   }

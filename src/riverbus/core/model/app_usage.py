@@ -76,10 +76,10 @@ class AppUsage(MessageCounts):
         """
         return tenant_id or self._tenants.owner_of(b"")
 
-    def count_refusal(self, app_id: str, reason: Reason) -> None:
-        """Counts one refused request, command or connection of an app, or of OUTSIDE if the app is unknown."""
+    def count_refusal(self, app_id: str, reason: Reason, times: int = 1) -> None:
+        """Counts refused requests, commands or connections of an app, or of OUTSIDE if the app is unknown."""
         shortage = shortage_in(reason)
-        self._refuse(app_id, reason.cause.code if shortage is None else shortage.lack.value, 1)
+        self._refuse(app_id, reason.cause.code if shortage is None else shortage.lack.value, times)
 
     def count_error(self, text: str, times: int) -> None:
         """Counts an error reply to a Redis client, if it says that a tenant has no room."""
