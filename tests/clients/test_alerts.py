@@ -191,7 +191,7 @@ def test_an_alert_about_memory_or_disk_names_the_largest_app(tmp_path: Path, bud
     expected = {
         "exp_labels": {"job": "riverbus", "budget": budget, "severity": "warning", **instance},
         "exp_annotations": {
-            "summary": f"{where} is at 85% of its limit for {budget}. The largest app is {largest}.",
+            "summary": f"{where} is at 85% of its limit for {budget} (the largest app is {largest}).",
             "description": f"What to do: {BUDGETS[budget].remedy}. See docs/operate/growing.md.",
         },
     }

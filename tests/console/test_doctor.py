@@ -26,6 +26,7 @@ from riverbus.core.pusher.provider_keys import FAILING_JWKS
 from riverbus.core.pusher.served_apps import UNSERVED_APPS
 from riverbus.core.sessions.clients import GapReport, Lateness
 from riverbus.core.sessions.relay_problems import RELAY_OF
+from riverbus.core.storage.retention import APP_STORAGE
 from tests.console.healthy import BUSY, CLIENT, DAY_S, GROUP, HEALTHY, change, machine
 
 
@@ -129,6 +130,7 @@ PLANTED = {
         "no longer in its history",
     ),
     "rule_misses_app": (with_node("1", warnings={APP_RULE: "it misses 1:a: add a copy"}), "it misses 1:a"),
+    "app_storage_full": (with_node("1", warnings={APP_STORAGE: "app 1 is full: raise it"}), "app 1 is full"),
     "unserved_apps": (with_node("1", warnings={UNSERVED_APPS: "app 1 collides: give it another id"}), "app 1 collides"),
     "failing_jwks": (with_node("1", warnings={FAILING_JWKS: "no keys for app 1: check it"}), "no keys for app 1"),
     "webhook_events_dropped": (

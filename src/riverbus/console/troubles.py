@@ -21,6 +21,7 @@ from riverbus.core.model.counters import CLIENTS_MEMORY, REPLIES_UNREAD, TOO_MAN
 from riverbus.core.pusher.provider_keys import FAILING_JWKS
 from riverbus.core.pusher.served_apps import UNSERVED_APPS
 from riverbus.core.sessions.relay_problems import RELAY_OF
+from riverbus.core.storage.retention import APP_STORAGE
 
 
 def _other_warnings(facts: Facts) -> Iterator[Fields]:
@@ -52,8 +53,8 @@ def _largest_app(medium: str) -> str:
     """Returns a template with which Prometheus names the app that stores the most in a medium, if there are apps."""
     stored = f"riverbus_app_stored_bytes{{job='%s', medium=~'{medium}', app_id!='{OUTSIDE_LABEL}'}}"
     query = f"topk(1, sum by (app_id) (max by (app_id, medium) ({stored})))"
-    sentence = " The largest app is {{ .Labels.app_id }}."
-    return f'{{{{ range printf "{query}" $labels.job | query }}}}{sentence}{{{{ end }}}}'
+    words = " (the largest app is {{ .Labels.app_id }})"
+    return f'{{{{ range printf "{query}" $labels.job | query }}}}{words}{{{{ end }}}}'
 
 
 _LARGEST_BY_BUDGET = {name: _largest_app("|".join(media)) for name, media in detectors.MEDIA.items()}
@@ -170,7 +171,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
             "RiverbusDiskFull",
             "riverbus_node_disk_full == 1",
             0,
-            "{{ $labels.instance }} rejects publishes because its disk is full." + _LARGEST_BY_BUDGET["disk"],
+            "{{ $labels.instance }} rejects publishes because its disk is full" + _LARGEST_BY_BUDGET["disk"] + ".",
             "See limits.disk_reserve.",
             severity="critical",
         ),
@@ -247,7 +248,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
         _nearly_full(_REMEDIES),
         5,
         "{{ or $labels.instance $labels.job }} is at {{ $value | humanizePercentage }} of its limit for "
-        "{{ $labels.budget }}." + _by_label("budget", _LARGEST_BY_BUDGET),
+        "{{ $labels.budget }}" + _by_label("budget", _LARGEST_BY_BUDGET) + ".",
         _advice(_by_label("budget", _REMEDIES)),
     ),
     Alert(
@@ -255,7 +256,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
         f"max by (job) ({_nearly_full(['stored'])})",
         10,
         "History on disk is at {{ $value | humanizePercentage }} of its limit. Near the limit, channels lose their "
-        "oldest messages, and then XADD fails." + _largest_app("disk"),
+        "oldest messages, and then XADD fails" + _largest_app("disk") + ".",
         _advice(BUDGETS["stored"].remedy),
     ),
     Alert(
@@ -391,6 +392,13 @@ TABLE: tuple[Trouble | Alert, ...] = (
         Warned(detectors.APP_RULE, headline="a rule does not match the channels of an app"),
         "{what}",
         "a different rule applies to the app's channels, and may retain less history than you expect",
+        "{cure}",
+    ),
+    Trouble(
+        "app_storage_full",
+        Warned(APP_STORAGE, headline=None),  # readers see the IDs of apps in the metrics too
+        "{what}",
+        "only these apps are affected",
         "{cure}",
     ),
     Trouble(
@@ -758,16 +766,18 @@ TABLE: tuple[Trouble | Alert, ...] = (
         "RiverbusHistoryShort",
         'sum by (job) (increase(riverbus_history_cut_total{reason="memory"}[15m])) > 0',
         0,
-        "History is being trimmed early because memory is low, so subscribers that reconnect late miss messages."
-        + _largest_app("memory"),
+        "History is being trimmed early because memory is low, so subscribers that reconnect late miss messages"
+        + _largest_app("memory")
+        + ".",
         "Raise limits.retained, and give the nodes more memory if necessary.",
     ),
     Alert(
         "RiverbusWritesRefused",
         "max by (job, reason) (increase(riverbus_writes_refused_total[5m])) > 0",
         0,
-        "Writes are rejected with -OOM because the {{ $labels.reason }} limit has been reached."
-        + _by_label("reason", {medium: _largest_app(medium) for medium in ("memory", "disk")}),
+        "Writes are rejected with -OOM because the {{ $labels.reason }} limit has been reached"
+        + _by_label("reason", {medium: _largest_app(medium) for medium in ("memory", "disk")})
+        + ".",
         "Raise limits.retained (memory) or limits.stored (disk), or delete what you no longer need.",
         severity="critical",
     ),

@@ -19,6 +19,7 @@ ROWS = (
     *(*metrics.BUDGETS, *metrics.BACKUPS, metrics.BACKUP_FAILURE, *metrics.OUTBOXES, *metrics.WEBHOOKS),
     *(*metrics.NODE, *metrics.SHARDS, *metrics.SESSIONS, *metrics.LOG, *metrics.LABELLED, metrics.PEERS),
     *(*metrics.APPS, *metrics.HISTORY, *metrics.HISTOGRAMS, *metrics.LATENCIES, *metrics.GATEWAYS, *metrics.EDGE),
+    *metrics.APP_PARTS,
 )
 OTHERS = {"riverbus_build_info", "riverbus_cluster_info", *(f"process_{name}" for name in ("open_fds", "max_fds"))}
 OTHERS |= {"process_cpu_seconds_total", "process_resident_memory_bytes"}
