@@ -29,7 +29,6 @@ from riverbus.core.model.status import BasicStatus, GatewaysStatus, Status
 from riverbus.runtime.turn import Histogram
 
 FAMILIES_PER_STEP = 64
-_MANY_SAMPLES = 256  # a family with more, such as one for each of 1,000 apps, ends its step
 
 
 class Row(NamedTuple):
@@ -414,7 +413,7 @@ class _Collected(Collector):
         return self._families
 
 
-class Metrics(Collector):
+class Metrics:
     """Collects a process's metrics for Prometheus. `render` returns the answer to /metrics."""
 
     def __init__(
@@ -437,17 +436,15 @@ class Metrics(Collector):
 
     def parts(self) -> Iterator[bytes]:
         """Yields the text in short steps. The first one only reads the values, so all are of the same moment."""
-        families = list(self.collect())
-        yield b""
-        step: list[Metric] = []
-        for family in families:
-            step.append(family)
-            if family is families[-1] or len(step) == FAMILIES_PER_STEP or len(family.samples) > _MANY_SAMPLES:
-                yield generate_latest(_Collected(step))
-                step = []
-
-    def collect(self) -> Iterable[Metric]:
         status = self._status()
+        families = list(self._collect(status))
+        yield b""
+        for at in range(0, len(families), FAMILIES_PER_STEP):
+            yield generate_latest(_Collected(families[at : at + FAMILIES_PER_STEP]))
+        if isinstance(status, Status):
+            yield from _of_apps(status.apps)
+
+    def _collect(self, status: BasicStatus) -> Iterable[Metric]:
         yield InfoMetricFamily("riverbus_build", "Riverbus version that this process runs", {"version": status.version})
         if isinstance(status, Status) and status.is_gateway:
             yield from _families(EDGE, {"": status})
@@ -459,7 +456,6 @@ class Metrics(Collector):
                     "riverbus_cluster", "ID of the cluster that this node belongs to", {"id": cluster_id}
                 )
             yield from _families(SESSIONS, {"": status.sessions})
-            yield from _of_apps(status.apps)
             yield from _families(BUDGETS, status.budgets, "budget")
             for row in LABELLED:
                 yield from _family(row, attrgetter(row.field)(status), row.label)
@@ -501,21 +497,24 @@ def _of_node(status: BasicStatus) -> Iterable[Metric]:
         yield from _families(LOG, {"": status.log})
 
 
-def _of_apps(apps: Totals) -> Iterable[Metric]:
-    labelled = {app_id or OUTSIDE_LABEL: figures for app_id, figures in apps.items()}
-    yield from _families(APPS, labelled, "app_id")
-    for row in APP_PARTS:
-        family = _empty_family(row, ["app_id", row.label])
-        for app_id, figures in labelled.items():
-            for part, value in parts_of(figures, row.field).items():
-                family.add_metric([app_id, part], value)
-        if family.samples:
-            yield family
+def _of_apps(apps: Totals) -> Iterator[bytes]:
+    """Yields the text of each metric of the apps.
 
-
-def _empty_family(row: Row, labels: list[str]) -> CounterMetricFamily | GaugeMetricFamily:
-    kind = CounterMetricFamily if row.name.endswith("_total") else GaugeMetricFamily
-    return kind(row.name, row.help, labels=labels)
+    prometheus_client would take several times as long for 1,000 apps. IDs and reasons never need escaping.
+    """
+    labelled = [(f'app_id="{app_id or OUTSIDE_LABEL}"', figures) for app_id, figures in apps.items()]
+    for row in (*APPS, *APP_PARTS):
+        if row.label:
+            lines = [
+                f'{row.name}{{{labels},{row.label}="{part}"}} {value}.0\n'
+                for labels, figures in labelled
+                for part, value in parts_of(figures, row.field).items()
+            ]
+        else:
+            lines = [f"{row.name}{{{labels}}} {it[row.field]}.0\n" for labels, it in labelled if row.field in it]
+        if lines:
+            kind = "counter" if row.name.endswith("_total") else "gauge"
+            yield f"# HELP {row.name} {row.help}\n# TYPE {row.name} {kind}\n{''.join(lines)}".encode()
 
 
 def _families(rows: Iterable[Row], parts: Mapping[str, object], label: str = "") -> Iterable[Metric]:
@@ -530,7 +529,8 @@ def _families(rows: Iterable[Row], parts: Mapping[str, object], label: str = "")
 
 def _family(row: Row, values: Mapping[str, float | None], label: str) -> Iterable[Metric]:
     """The row's metric, unless it has no value."""
-    family = _empty_family(row, [label] if label else [])
+    kind = CounterMetricFamily if row.name.endswith("_total") else GaugeMetricFamily
+    family = kind(row.name, row.help, labels=[label] if label else [])
     for key, value in values.items():
         if value is not None:
             family.add_metric([key], value * row.scale)
