@@ -17,6 +17,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from riverbus.core.model.budgets import BUDGETS
 from riverbus.runtime.admin.dashboard import ALERTS, alerts_text, dashboard
+from tests.docs.guides import block
 from tests.kit.cluster import KEEP_EVERYTHING
 from tests.kit.deadlines import deadline
 from tests.kit.edges import with_edges
@@ -197,6 +198,12 @@ def test_an_alert_about_memory_or_disk_names_the_largest_app(tmp_path: Path, bud
     }
     worded = {"eval_time": "15m", "alertname": "RiverbusBudgetNearlyFull", "exp_alerts": [expected]}
     check(tmp_path, story(filled(budget, 85) | stored, {}) | {"alert_rule_test": [worded]})
+
+
+def test_the_manuals_query_for_invoices_sums_all_processes(tmp_path: Path) -> None:
+    name, query = "riverbus_app_deliveries_total", block("monitoring", "increase(").strip()
+    series = {f'{name}{{app_id="7", instance="{at}"}}': "0+10x10" for at in "ab"}
+    check(tmp_path, story(series, {f"sum({query})": 200}, 10))
 
 
 def test_no_backup_is_missed_if_there_never_was_one_or_another_node_served_it(tmp_path: Path) -> None:

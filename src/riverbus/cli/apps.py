@@ -6,6 +6,7 @@ effect when it is repeated at another node.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated, Any, TypeVar
@@ -24,7 +25,7 @@ from riverbus.runtime.admin.answers import AppAnswer, AppChange, AppRemoval, App
 from riverbus.units import rounded_bytes
 
 T = TypeVar("T")
-_FIGURES = ("connections", "published", "delivered", "stored", "refused")  # the last columns of `app list`
+_FIGURES = ("published", "delivered", "stored", "refused")  # columns of `app list`
 app_commands = typer.Typer(
     help="Manage and debug apps. An app is a set of credentials and channels for browsers and their backend.",
     no_args_is_help=True,
@@ -169,20 +170,29 @@ def list_(cluster: Cluster, as_json: Json = False) -> None:
         for app in found["apps"]:
             output.print_json(app)
     elif output.is_terminal():
-        shown = [(*row, *_usage_cells(app, True)) for row, app in zip(rows, found["apps"], strict=True)]
-        outside = _usage_cells(found.get("outside", {}), True)
-        if rows and outside != _usage_cells({}, True):
-            shown.append((OUTSIDE_LABEL, "", "", "", "", "", *outside))
-        output.print_table(("id", "name", "key", "source", "enabled", *_FIGURES), shown, right=_FIGURES)
+        output.print_table(("id", "name", "key", "source", "enabled", "connections"), rows, right=("connections",))
+        _print_usage({app["id"]: app for app in found["apps"]} | {OUTSIDE_LABEL: found.get("outside", {})})
     else:
         for row, app in zip(rows, found["apps"], strict=True):
-            output.write_fields(*row, *_usage_cells(app, False))
+            output.write_fields(*row, *_totals_of(app))
 
 
-def _usage_cells(usage: TenantUsage, is_for_people: bool) -> tuple[str, ...]:
+def _print_usage(tenants: Mapping[str, TenantUsage]) -> None:
+    """Prints the tenants that have any usage. In the table of apps, these columns would not fit 80 characters."""
+    rows = []
+    for app_id, usage in tenants.items():
+        published, delivered, stored, refused = totals = _totals_of(usage)
+        reasons = ", ".join(reason for reason, _ in Counter(usage.get("refusals", {})).most_common(2))
+        if any(totals):
+            rows.append((app_id, f"{published:,}", f"{delivered:,}", rounded_bytes(stored), f"{refused:,}", reasons))
+    if rows:
+        output.say("")
+        output.print_table(("id", *_FIGURES, "main reasons"), rows, right=_FIGURES)
+
+
+def _totals_of(usage: TenantUsage) -> tuple[int, int, int, int]:
     stored, refused = sum(usage.get("stored_bytes", {}).values()), sum(usage.get("refusals", {}).values())
-    count, size = ("{:,}".format, rounded_bytes) if is_for_people else (str, str)
-    return count(usage.get("published", 0)), count(usage.get("deliveries", 0)), size(stored), count(refused)
+    return usage.get("published", 0), usage.get("deliveries", 0), stored, refused
 
 
 @app_commands.command()

@@ -59,13 +59,13 @@ def test_totals_outlast_a_worker_and_what_it_had_ends_with_it(server: Server) ->
     server.one.browser()
     server.one.registry.counters.drop(WEB_SILENT, "a page")
     server.advance(1.3)
-    before, apps = server.engine.status(), apps_status(server.engine.pusher)
+    before, apps = server.engine.status(), apps_status(server.engine)
     assert (before.sessions.connected, before.sessions.browsers, apps["1"]["connected"]) == (1, 1, 1)
     assert (before.gateways.workers_memory_bytes, before.gateways.workers_processor_s) == (1000, 2.5)
     assert server.registry.counters.last_dropped == {WEB_SILENT: "a page"}
     server.one.cut()
     server.advance(1.3)
-    after, apps = server.engine.status(), apps_status(server.engine.pusher)
+    after, apps = server.engine.status(), apps_status(server.engine)
     assert (after.sessions.connected, after.sessions.browsers, apps["1"]["connected"]) == (0, 0, 0)
     assert (after.sessions.opened, after.sessions.published_messages, apps["1"]["opened"]) == (1, 1, 1)
     assert after.sessions.dropped[WEB_SILENT] == 1

@@ -117,7 +117,9 @@ async def test_an_added_app_serves_at_once(tmp_path) -> None:
             assert await site.publish(added) == 200
             assert what(await page.recv()) == "said"
             about = {"id": added["id"], "key": added["key"], "name": "Shop", "source": "command", "enabled": True}
-            assert (await site.get())["apps"] == [about | {"connections": 1}]
+            [listed] = (await site.get())["apps"]
+            assert listed.pop("stored_bytes").keys() == {"memory", "disk"}  # a new app is charged a moment later
+            assert listed == about | {"connections": 1, "published": 1, "deliveries": 1, "refusals": {}}
             assert f'app_id="{added["id"]}"' in (await site.admin.get("/metrics")).text
             await site.post(f"/{added['id']}/remove")
             assert what(await page.recv()) == 4001
@@ -349,7 +351,7 @@ async def test_the_commands_take_a_secret_from_input_or_a_variable(tmp_path) -> 
         made = json.loads(await site.command("app", "add", "--json"))
         assert await site.publish(made) == 200
         await site.command("app", "remove", made["id"])
-        assert await site.command("app", "list") == "7\tShop\tshop-key\tcommand\tyes\t0\t0\t0\t0\t0\n"
+        assert re.fullmatch(r"7\tShop\tshop-key\tcommand\tyes\t0\t2\t0\t\d+\t0\n", await site.command("app", "list"))
         assert SECRET not in await site.command("app", "set", "7", SECRET, code=2)
         assert "must hold a secret" in await site.command("app", "add", "--secret-variable", "UNSET", code=2)
         assert "must have a value" in await site.command("app", "set", "7", "secret=", code=2)

@@ -73,7 +73,7 @@ const total = (parts) => Object.values(parts).reduce((sum, part) => sum + part, 
 const isUsed = (figures) => figures.published + figures.deliveries + total(figures.stored_bytes) + total(figures.refusals) > 0
 
 /** The figures of the whole cluster. Refusals come with their most frequent reasons. */
-function usage({ published, deliveries, stored_bytes: stored, refusals }) {
+function usage({ published = 0, deliveries = 0, stored_bytes: stored = { memory: 0, disk: 0 }, refusals = {} }) {
   const reasons = Object.entries(refusals).sort((one, other) => other[1] - one[1]).map(([reason, times]) => `${reason} ${count(times)}`)
   const named = reasons.slice(0, REASONS_SHOWN).join(', ') + (reasons.length > REASONS_SHOWN ? ', …' : '')
   return h('span', { class: 'usage soft' },
