@@ -6,6 +6,7 @@ effect when it is repeated at another node.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated, Any, TypeVar
@@ -17,11 +18,14 @@ import typer
 from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, with_cluster
 from riverbus.cli.options import Json, required, secret_from_environment, secret_in
+from riverbus.core.model.app_usage import OUTSIDE_LABEL
 from riverbus.messages.credentials import trim_secret
 from riverbus.quoting import echoed
-from riverbus.runtime.admin.answers import AppAnswer, AppChange, AppRemoval, AppsAnswer
+from riverbus.runtime.admin.answers import AppAnswer, AppChange, AppRemoval, AppsAnswer, TenantUsage
+from riverbus.units import rounded_bytes
 
 T = TypeVar("T")
+_FIGURES = ("published", "delivered", "stored", "refused")  # columns of `app list`
 app_commands = typer.Typer(
     help="Manage and debug apps. An app is a set of credentials and channels for browsers and their backend.",
     no_args_is_help=True,
@@ -151,10 +155,13 @@ def show(cluster: Cluster, app_id: AppId, as_json: Json = False) -> None:
 @app_commands.command("list")
 @with_cluster
 def list_(cluster: Cluster, as_json: Json = False) -> None:
-    """List all apps, with the number of connections that each has across the cluster."""
+    """List all apps, with their connections, published events, deliveries, stored bytes and refusals.
+
+    The figures are those of the whole cluster. Events, deliveries and refusals are counted since each process started.
+    """
     found = cluster.ask("GET", "/api/apps", AppsAnswer)
     if found["uncounted"]:
-        output.complain(f"connections are not counted at: {', '.join(found['uncounted'])}")
+        output.complain(f"connections and usage are not counted at: {', '.join(found['uncounted'])}")
     rows = [
         (app["id"], app["name"], app["key"], app["source"], "yes" if app["enabled"] else "no", str(app["connections"]))
         for app in found["apps"]
@@ -164,9 +171,28 @@ def list_(cluster: Cluster, as_json: Json = False) -> None:
             output.print_json(app)
     elif output.is_terminal():
         output.print_table(("id", "name", "key", "source", "enabled", "connections"), rows, right=("connections",))
+        _print_usage({app["id"]: app for app in found["apps"]} | {OUTSIDE_LABEL: found.get("outside", {})})
     else:
-        for row in rows:
-            output.write_fields(*row)
+        for row, app in zip(rows, found["apps"], strict=True):
+            output.write_fields(*row, *_totals_of(app))
+
+
+def _print_usage(tenants: Mapping[str, TenantUsage]) -> None:
+    """Prints the tenants that have any usage. In the table of apps, these columns would not fit 80 characters."""
+    rows = []
+    for app_id, usage in tenants.items():
+        published, delivered, stored, refused = totals = _totals_of(usage)
+        reasons = ", ".join(reason for reason, _ in Counter(usage.get("refusals", {})).most_common(2))
+        if any(totals):
+            rows.append((app_id, f"{published:,}", f"{delivered:,}", rounded_bytes(stored), f"{refused:,}", reasons))
+    if rows:
+        output.say("")
+        output.print_table(("id", *_FIGURES, "main reasons"), rows, right=_FIGURES)
+
+
+def _totals_of(usage: TenantUsage) -> tuple[int, int, int, int]:
+    stored, refused = sum(usage.get("stored_bytes", {}).values()), sum(usage.get("refusals", {}).values())
+    return usage.get("published", 0), usage.get("deliveries", 0), stored, refused
 
 
 @app_commands.command()

@@ -22,7 +22,8 @@ from prometheus_client.core import (
 )
 from prometheus_client.registry import Collector
 
-from riverbus.core.model.counters import Counters, Latency
+from riverbus.core.model.app_usage import OUTSIDE_LABEL, REFUSALS, STORED, parts_of
+from riverbus.core.model.counters import Counters, Latency, Totals
 from riverbus.core.model.membership import name_of
 from riverbus.core.model.status import BasicStatus, GatewaysStatus, Status
 from riverbus.runtime.turn import Histogram
@@ -212,11 +213,30 @@ APPS = (
     Row(
         "published_events",
         "riverbus_app_published_events_total",
-        "Events published through the HTTP API, counted once per channel",
+        "Messages published to the app's channels and streams by any protocol, counted once per channel. A node also "
+        "counts those of its edges",
+    ),
+    Row(
+        "deliveries",
+        "riverbus_app_deliveries_total",
+        "Messages of the app's channels and streams that were sent to subscribers and readers of any protocol",
     ),
     Row("stream_reads", "riverbus_app_stream_reads_total", "GET and HEAD requests for the app's streams"),
     Row("stream_messages", "riverbus_app_stream_messages_total", "Messages appended to the app's streams over HTTP"),
 )
+APP_REFUSALS = Row(
+    REFUSALS,
+    "riverbus_app_refusals_total",
+    "Refused requests, commands and connections of the app, by reason",
+    label="reason",
+)
+APP_STORED = Row(
+    STORED,
+    "riverbus_app_stored_bytes",
+    "Bytes that the app stores in memory or on disk. Every node reports the same value",
+    label="medium",
+)
+APP_PARTS = (APP_REFUSALS, APP_STORED)  # each has the label `app_id` besides its own, and omits zeros
 BUDGETS = (
     Row(
         "used",
@@ -393,7 +413,7 @@ class _Collected(Collector):
         return self._families
 
 
-class Metrics(Collector):
+class Metrics:
     """Collects a process's metrics for Prometheus. `render` returns the answer to /metrics."""
 
     def __init__(
@@ -416,13 +436,15 @@ class Metrics(Collector):
 
     def parts(self) -> Iterator[bytes]:
         """Yields the text in short steps. The first one only reads the values, so all are of the same moment."""
-        families = list(self.collect())
+        status = self._status()
+        families = list(self._collect(status))
         yield b""
         for at in range(0, len(families), FAMILIES_PER_STEP):
             yield generate_latest(_Collected(families[at : at + FAMILIES_PER_STEP]))
+        if isinstance(status, Status):
+            yield from _of_apps(status.apps)
 
-    def collect(self) -> Iterable[Metric]:
-        status = self._status()
+    def _collect(self, status: BasicStatus) -> Iterable[Metric]:
         yield InfoMetricFamily("riverbus_build", "Riverbus version that this process runs", {"version": status.version})
         if isinstance(status, Status) and status.is_gateway:
             yield from _families(EDGE, {"": status})
@@ -434,7 +456,6 @@ class Metrics(Collector):
                     "riverbus_cluster", "ID of the cluster that this node belongs to", {"id": cluster_id}
                 )
             yield from _families(SESSIONS, {"": status.sessions})
-            yield from _families(APPS, status.apps, "app_id")
             yield from _families(BUDGETS, status.budgets, "budget")
             for row in LABELLED:
                 yield from _family(row, attrgetter(row.field)(status), row.label)
@@ -474,6 +495,26 @@ def _of_node(status: BasicStatus) -> Iterable[Metric]:
         yield from _families(CACHE, {"": status.cache})
         yield from _families(HISTORY, {"": status.history})
         yield from _families(LOG, {"": status.log})
+
+
+def _of_apps(apps: Totals) -> Iterator[bytes]:
+    """Yields the text of each metric of the apps.
+
+    prometheus_client would take several times as long for 1,000 apps. IDs and reasons never need escaping.
+    """
+    labelled = [(f'app_id="{app_id or OUTSIDE_LABEL}"', figures) for app_id, figures in apps.items()]
+    for row in (*APPS, *APP_PARTS):
+        if row.label:
+            lines = [
+                f'{row.name}{{{labels},{row.label}="{part}"}} {value}.0\n'
+                for labels, figures in labelled
+                for part, value in parts_of(figures, row.field).items()
+            ]
+        else:
+            lines = [f"{row.name}{{{labels}}} {it[row.field]}.0\n" for labels, it in labelled if row.field in it]
+        if lines:
+            kind = "counter" if row.name.endswith("_total") else "gauge"
+            yield f"# HELP {row.name} {row.help}\n# TYPE {row.name} {kind}\n{''.join(lines)}".encode()
 
 
 def _families(rows: Iterable[Row], parts: Mapping[str, object], label: str = "") -> Iterable[Metric]:
