@@ -45,6 +45,7 @@ if TYPE_CHECKING:
         OutcomeUnknown,
         OutOfMemory,
         Overloaded,
+        RateLimited,
         Unavailable,
     )
 
@@ -66,6 +67,7 @@ __all__ = [
     "OutcomeUnknown",
     "Overloaded",
     "PartlyPublished",
+    "RateLimited",
     "Reader",
     "Refused",
     "Stream",

@@ -88,6 +88,9 @@ class Bus:
         """
         return background.run(self._bus.publish(name_of(channel), body_of(channel, payload), key))
 
+    def _trigger(self, channel: str, event: bytes, key: Name | None) -> MessageId:
+        return background.run(self._bus._trigger(channel, event, key))
+
     @overload
     def publish_many(self, channel: Channel[T], payloads: Iterable[T]) -> list[MessageId]: ...
 

@@ -166,12 +166,18 @@ class Bus:
         - `TooLarge` (a `ValueError`) if the name, key or message is too long. Nothing is sent.
         - `Refused` if the failure is permanent, so that a retry would fail too.
         """
-        name, body = name_of(channel), body_of(channel, payload)
+        return await self._publishing(name_of(channel), body_of(channel, payload), key, False)
+
+    async def _trigger(self, channel: str, event: bytes, key: Name | None) -> MessageId:
+        """Publishes an app's event for `App.trigger`, so that the app's settings apply."""
+        return await self._publishing(name_of(channel), body_of(channel, event), key, True)
+
+    def _publishing(self, name: bytes, body: bytes, key: Name | None, is_trigger: bool) -> Awaitable[MessageId]:
         if key is None:
-            work = self._loop_state.publisher.publish(name, body)
+            work = self._loop_state.publisher.publish(name, body, is_trigger)
         else:
-            work = self._loop_state.publisher.publish_key(name, body, key_to_bytes(key))
-        return await (work if self.observer is None else self._observed(self.observer, name, 1, work))
+            work = self._loop_state.publisher.publish_key(name, body, key_to_bytes(key), is_trigger)
+        return work if self.observer is None else self._observed(self.observer, name, 1, work)
 
     @overload
     async def publish_many(self, channel: Channel[T], payloads: Iterable[T]) -> list[MessageId]: ...

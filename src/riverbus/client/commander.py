@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from enum import Enum
 from typing import Any, cast
@@ -24,7 +24,16 @@ from riverbus.client.dialer import Dialer
 from riverbus.client.items import Failover, Observer, notify_failover
 from riverbus.client.values import ConnectionLost, Ended, Refused, Unreachable, reason_of
 from riverbus.limits import CLIENT_BACKOFF_MAX_S, CLIENT_BACKOFF_MIN_S, CLIENT_INFLIGHT_BYTES_MAX, PUBLISH_KEYS_MS
-from riverbus.messages import BusError, DiskFull, NotAccepted, OutcomeUnknown, OutOfMemory, Overloaded
+from riverbus.messages import (
+    BusError,
+    DiskFull,
+    NotAccepted,
+    OutcomeUnknown,
+    OutOfMemory,
+    Overloaded,
+    RateLimited,
+    names_app,
+)
 
 CLOSED = "the bus is closed: use it inside its `with` block, or connect again"
 ONCE_S_MAX = PUBLISH_KEYS_MS / 2 / 1000  # half of the time for which the bus remembers a publish
@@ -86,6 +95,12 @@ def _raise_first_error(replies: list[Any]) -> None:
     for reply in replies:
         if isinstance(reply, Exception):
             raise reply_error(reply)
+
+
+def _rate_limit_in(reply: Any) -> RateLimited | None:
+    """Returns the error with which an app's rate has refused the last messages of a run, or None."""
+    error = reply_error(reply[-1]) if type(reply) is list and reply else None
+    return error if isinstance(error, RateLimited) else None
 
 
 async def _try_if_absent(connection: Connection, key: bytes, commands: Sequence[Sequence[bytes]]) -> list[Any] | None:
@@ -199,11 +214,17 @@ class Commander:
         started_at: float,
         sent: Sent | None = None,
         queued: Sequence[Sequence[bytes]] = (),
+        rest_of: Callable[[list[Any]], bytes] | None = None,
     ) -> Any:
         """Send a command, again if necessary, until it is answered or the deadline has passed.
 
         The caller has taken the room. `sent` is the first try, if the caller has made it already. The `queued`
         commands go before each try.
+
+        `rest_of` is given for a trigger, whose first try is not repeated if its app's rate refuses it. Later tries wait
+        for the rate like any other command, because an outage makes them arrive together, and because the first try may
+        have succeeded. If the rate admits only the first events of a later try, `rest_of` takes the reply and returns
+        the command for the remaining events.
         """
         patience_s = min(self.deadline, ONCE_S_MAX) if retry is Retry.ONCE else self.deadline
         deadline_at = max(started_at, self._answered_at) + patience_s
@@ -227,10 +248,17 @@ class Commander:
                     try:
                         reply = await answer
                         self.on_answered(connection)
-                        return reply
+                        if rest_of is None or failure is None or (limit := _rate_limit_in(reply)) is None:
+                            return reply
+                        command, answer = rest_of(reply), None
+                        raise limit
+                    except Refused as error:
+                        raise _unknown(error) if may_be_done and names_app(error) else error from None
                     except (OutOfMemory, DiskFull) as error:  # to wait for room would take too long
                         raise _unknown(error) if may_be_done else error from None
                     except (NotAccepted, OutcomeUnknown, ConnectionLost) as error:
+                        if rest_of is not None and failure is None and isinstance(error, RateLimited):
+                            raise
                         if retry is Retry.IF_SAFE and _may_be_done(error):
                             raise _unknown(error) from None
                         self._leave(connection, error)

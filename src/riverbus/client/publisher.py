@@ -7,6 +7,10 @@ A task and a timer cost more than the rest of a publish, so a run gets them only
 
 A channel of durability `none` refuses numbers (-NOKEYS). The client remembers this, and sends such messages once and
 without a number.
+
+A *trigger* is a message that is marked as an app's event, so that the node applies the app's settings. A run is marked
+by the name of its producer, which every release accepts. BUS.PUBLISH is marked by the option EVENT, and is sent again
+without that option if the node is too old to know it.
 """
 
 from __future__ import annotations
@@ -16,19 +20,29 @@ import secrets
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import takewhile
 from typing import Any, cast
 
 from riverbus.client.commander import Commander, Retry, Sent
 from riverbus.client.connection import Connection, encode_command, reply_error
 from riverbus.client.values import PartlyPublished, Refused, id_from_bytes
 from riverbus.limits import CLIENT_EPHEMERAL_CHANNELS_MAX, PUBLISH_RUN_BYTES_MAX, PUBLISH_RUN_MESSAGES_MAX
-from riverbus.messages import ID_MIN, BusError, MessageId, OutcomeUnknown
+from riverbus.messages import ID_MIN, BusError, MessageId, OutcomeUnknown, RateLimited
+from riverbus.messages.pusher import TRIGGER_PRODUCER
 
 NO_KEYS = "NOKEYS"  # the error's code
+_UNKNOWN_OPTION = "syntax error"
 _POLL_S = 0.02  # a first try is slow if two polls find it without a reply
 
 Outcome = MessageId | Exception
 Item = tuple[bytes, asyncio.Future[MessageId], float]  # payload, answer, and the time of the call
+
+
+@dataclass(eq=False, slots=True)
+class _Producer:
+    name: bytes
+    is_trigger: bool
+    next_number: int = 0
 
 
 @dataclass(eq=False)
@@ -36,6 +50,7 @@ class _Run:
     """Messages to one channel that travel together. `on_end` gets an outcome for each of them, once."""
 
     channel: bytes
+    producer: _Producer
     payloads: Sequence[bytes]
     started_at: float
     on_end: Callable[[list[Outcome]], None]
@@ -47,6 +62,9 @@ class _Run:
             self._outcomes += outcomes
             if len(self._outcomes) == len(self.payloads):
                 self.on_end(self._outcomes)
+
+    def command(self, first: int, payloads: Sequence[bytes]) -> bytes:
+        return encode_command(b"BUS.PUBLISHRUN", self.channel, self.producer.name, b"%d" % first, *payloads)
 
     def give_up(self) -> None:
         """Does nothing if each message has its outcome."""
@@ -60,21 +78,26 @@ _Try = tuple[_Run, int, bytes, Connection]  # with the number of its first messa
 class Publisher:
     def __init__(self, commander: Commander) -> None:
         self._commander = commander
-        self._producer = secrets.token_hex(8).encode()
-        self._next = 0  # number of the next message
+        name = secrets.token_hex(8).encode()
+        self._plain, self._triggers = _Producer(name, False), _Producer(TRIGGER_PRODUCER + name, True)
         self._gathered: dict[bytes, list[Item]] = {}  # messages of this turn, by channel
+        self._gathering = self._plain  # their producer
+        self._without_marks: Connection | None = None  # its node does not know the option EVENT
         self._ephemeral: dict[bytes, None] = {}  # channels that refuse numbers
         self._tasks: dict[asyncio.Task[None], _Run] = {}
-        self._tries: dict[asyncio.Future[Any], _Try] = {}  # first tries without a task, in the order of their numbers
+        self._tries: dict[asyncio.Future[Any], _Try] = {}  # first tries without a task, in the order sent
         self._poll: asyncio.TimerHandle | None = None
 
-    async def publish(self, channel: bytes, payload: bytes) -> MessageId:
+    async def publish(self, channel: bytes, payload: bytes, is_trigger: bool = False) -> MessageId:
         loop = asyncio.get_running_loop()
         started_at = loop.time()
         size = len(payload) + 64
         await self._commander.room.take(size)
         try:
             future: asyncio.Future[MessageId] = loop.create_future()
+            if is_trigger is not self._gathering.is_trigger:
+                self._send_gathered()  # what was published before comes first
+                self._gathering = self._triggers if is_trigger else self._plain
             if not self._gathered:
                 loop.call_soon(self._send_gathered)
             self._gathered.setdefault(channel, []).append((payload, future, started_at))
@@ -99,7 +122,7 @@ class Publisher:
             await room.take(size)
             answers.append(loop.create_future())
             self._send_gathered()  # what was published before comes first
-            self._send(_Run(channel, run, started_at, partial(on_end, size, answers[-1])))
+            self._send(_Run(channel, self._plain, run, started_at, partial(on_end, size, answers[-1])))
         results = [outcome for answer in answers for outcome in await answer]
         failures = [each for each in results if isinstance(each, Exception)]
         if not failures:
@@ -111,10 +134,28 @@ class Publisher:
             raise failures[0]
         raise PartlyPublished(cast(list[MessageId | BusError], results))
 
-    async def publish_key(self, channel: bytes, payload: bytes, key: bytes) -> MessageId:
+    async def publish_key(self, channel: bytes, payload: bytes, key: bytes, is_trigger: bool = False) -> MessageId:
         """Publish with the program's own key instead of a number."""
-        command = encode_command(b"BUS.PUBLISH", channel, payload, b"KEY", key)
-        return id_from_bytes(await self._commander.send(command, Retry.ONCE, asyncio.get_running_loop().time()))
+        started_at = asyncio.get_running_loop().time()
+        return id_from_bytes(await self._send_one((channel, payload, b"KEY", key), is_trigger, Retry.ONCE, started_at))
+
+    def _send_one(
+        self, words: Sequence[bytes], is_trigger: bool, retry: Retry, started_at: float
+    ) -> Coroutine[Any, Any, Any]:
+        """Sends BUS.PUBLISH with these arguments."""
+        if is_trigger and (self._without_marks is None or self._without_marks is not self._commander.usable):
+            return self._send_marked(words, retry, started_at)
+        return self._commander.send(encode_command(b"BUS.PUBLISH", *words), retry, started_at)
+
+    async def _send_marked(self, words: Sequence[bytes], retry: Retry, started_at: float) -> Any:
+        command = encode_command(b"BUS.PUBLISH", *words, b"EVENT")
+        try:
+            return await self._commander.send(command, retry, started_at, rest_of=lambda _: command)
+        except Refused as error:
+            if error.reason != _UNKNOWN_OPTION:
+                raise
+        self._without_marks = self._commander.usable
+        return await self._send_one(words, False, retry, started_at)
 
     def close(self) -> None:
         if self._poll is not None:
@@ -133,15 +174,16 @@ class Publisher:
         for channel, items in gathered.items():
             payloads, futures, times = zip(*items, strict=True)
             for part in _parts(payloads):
-                self._send(_Run(channel, payloads[part], times[part.start], partial(_resolve_each, futures[part])))
+                on_end = partial(_resolve_each, futures[part])
+                self._send(_Run(channel, self._gathering, payloads[part], times[part.start], on_end))
 
     def _send(self, run: _Run) -> None:
         if run.channel in self._ephemeral:
             self._start(run, self._send_plainly(run, run.payloads))
             return
-        first = self._next
-        self._next += len(run.payloads)
-        command = self._command(run.channel, first, run.payloads)
+        first = run.producer.next_number
+        run.producer.next_number += len(run.payloads)
+        command = run.command(first, run.payloads)
         if (connection := self._commander.usable) is None:
             self._start(run, self._carry(run, first, run.payloads, command, None))
             return
@@ -149,7 +191,7 @@ class Publisher:
         answer.add_done_callback(self._on_first_answer)
         self._tries[answer] = run, first, command, connection
         if self._poll is None:
-            self._poll_slow(0)
+            self._poll_slow(())
 
     def _on_first_answer(self, answer: asyncio.Future[Any]) -> None:
         reply = answer.cancelled() or answer.exception() or answer.result()
@@ -163,12 +205,12 @@ class Publisher:
         else:
             self._carry_on(answer)
 
-    def _poll_slow(self, below: int) -> None:
-        """The last poll has seen the numbers below this one."""
-        for answer in [answer for answer, (_, first, _, _) in self._tries.items() if first < below]:
+    def _poll_slow(self, seen: Sequence[asyncio.Future[Any]]) -> None:
+        """`seen` has the first tries that were unanswered at the last poll."""
+        for answer in [answer for answer in seen if answer in self._tries]:
             self._carry_on(answer)
         loop, wait_s = asyncio.get_running_loop(), min(_POLL_S, self._commander.deadline / 4)
-        self._poll = loop.call_later(wait_s, self._poll_slow, self._next) if self._tries else None
+        self._poll = loop.call_later(wait_s, self._poll_slow, list(self._tries)) if self._tries else None
 
     def _carry_on(self, answer: asyncio.Future[Any]) -> None:
         run, first, command, connection = self._tries.pop(answer)
@@ -182,13 +224,19 @@ class Publisher:
     def _on_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.pop(task).give_up()  # it may have been cancelled
 
-    def _command(self, channel: bytes, first: int, payloads: Sequence[bytes]) -> bytes:
-        return encode_command(b"BUS.PUBLISHRUN", channel, self._producer, b"%d" % first, *payloads)
-
     async def _carry(self, run: _Run, first: int, payloads: Sequence[bytes], command: bytes, sent: Sent | None) -> None:
         """`payloads` are the next ones of the run, and `first` is the number of the first of them."""
+
+        def rest_of(replies: list[Any]) -> bytes:
+            nonlocal first, payloads
+            admitted = list(takewhile(lambda it: not isinstance(it, RateLimited), map(_outcome_of, replies)))
+            run.add(admitted)
+            first, payloads = first + len(admitted), payloads[len(admitted) :]
+            return run.command(first, payloads)
+
         try:
-            reply = await self._commander.send(command, Retry.ONCE, run.started_at, sent)
+            shorten = rest_of if run.producer.is_trigger else None
+            reply = await self._commander.send(command, Retry.ONCE, run.started_at, sent, rest_of=shorten)
             if not isinstance(reply, list) or len(reply) != len(payloads):
                 raise Refused(
                     "ERR", f"a bug in the server: it must answer with {len(payloads)} ids, got {reply!r:.100}"
@@ -210,11 +258,11 @@ class Publisher:
             run.add([error])
         else:  # one message may be the cause, such as by its size: send each one alone, under its own number
             for number, payload in enumerate(payloads, first):
-                await self._carry(run, number, [payload], self._command(run.channel, number, [payload]), None)
+                await self._carry(run, number, [payload], run.command(number, [payload]), None)
 
     async def _send_plainly(self, run: _Run, payloads: Sequence[bytes]) -> None:
         sending = [
-            self._commander.send(encode_command(b"BUS.PUBLISH", run.channel, payload), Retry.IF_SAFE, run.started_at)
+            self._send_one((run.channel, payload), run.producer.is_trigger, Retry.IF_SAFE, run.started_at)
             for payload in payloads
         ]
         outcomes = list(map(_outcome_of, await asyncio.gather(*sending, return_exceptions=True)))

@@ -29,6 +29,8 @@ from riverbus.messages import (
     OutcomeUnknown,
     OutOfMemory,
     Overloaded,
+    RateLimited,
+    names_app,
 )
 from riverbus.quoting import echoed, escape_record
 
@@ -203,7 +205,8 @@ def error_from_reply(text: str) -> BusError:
     """`CLUSTERDOWN no leader` -> NotAccepted("no leader")."""
     code, _, rest = text.partition(" ")
     kind = ERRORS.get(code)
-    return Refused(code, rest) if kind is None else kind(rest)
+    error = Refused(code, rest) if kind is None else kind(rest)
+    return RateLimited(rest) if kind is Overloaded and names_app(error) else error
 
 
 def reason_of(error: BaseException) -> str:

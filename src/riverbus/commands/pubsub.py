@@ -36,7 +36,7 @@ def _publish_acts_as(it: Publish) -> tuple[str, ...]:
     return ("publish",) if PUBLISH_NAMES[it.kind, it.style] == "bus.publish" else ()
 
 
-def _its_channel(it: PublishOnce | PublishRun | BusSubscribe) -> Subjects:
+def _its_channel(it: PublishOnce | PublishRun | Trigger | BusSubscribe) -> Subjects:
     return Subjects(channels=(it.channel,))
 
 
@@ -102,6 +102,22 @@ class PublishRun(NamedTuple):
     producer: Value
     sequence: Count  # the sequence number of the first payload; the other payloads are numbered consecutively
     payloads: Annotated[tuple[Value, ...], NOT_EMPTY]
+
+
+@command(
+    lambda it: "bus.publishrun" if type(it.write) is PublishRun else "bus.publish",
+    Order.WRITE,
+    subjects=_its_channel,
+    acts_as=("publish",),
+)
+class Trigger(NamedTuple):
+    """A publish that its client has marked as an app's event, so that the app's settings apply. Only `write` is logged.
+
+    BUS.PUBLISH is marked by the option EVENT, and BUS.PUBLISHRUN by a producer that begins with TRIGGER_PRODUCER.
+    """
+
+    channel: Name
+    write: Publish | PublishOnce | PublishRun
 
 
 @command(

@@ -202,11 +202,15 @@ class App(_BaseApp):
         `data` is a string, or any value that `StreamWriter.append` accepts. `traceparent` is passed on to the browsers.
         `key`, the returned ID and the errors are the same as for `Bus.publish`.
 
+        The app's settings apply as they do in the HTTP API. Raises `RateLimited` if the app exceeds its
+        `events_per_second`, `Refused` if the app is disabled or the event exceeds its `data`, and `OutOfMemory` if the
+        app has no room to store the event.
+
         Also raises `ValueError` if a name is not valid for browsers, or if the channel is encrypted and `data` lacks
         `nonce` and `ciphertext`. Raises `TypeError` if `App` is given a sync bus, or `SyncApp` an async bus.
         """
         payload = _encode_event(channel, event, data, socket_id, traceparent)
-        return await bus.publish(self._prefix + channel, payload, key)
+        return await bus._trigger(self._prefix + channel, payload, key)
 
     async def revoke_tokens(self, url: str, user: str | int, *, tls: SSLContext | None = None) -> None:
         """Revoke the user's tokens that were issued up to the current second, and close the connections that use them.
@@ -273,7 +277,7 @@ class SyncApp(_BaseApp):
     ) -> MessageId:
         if isinstance(bus, riverbus.Bus):
             raise TypeError("bus must come from riverbus.sync.connect(), got an async bus: use App with that one")
-        return bus.publish(self._prefix + channel, _encode_event(channel, event, data, socket_id, traceparent), key)
+        return bus._trigger(self._prefix + channel, _encode_event(channel, event, data, socket_id, traceparent), key)
 
     def revoke_tokens(self, url: str, user: str | int, *, tls: SSLContext | None = None) -> None:
         self._end_access(url, f"{_user_path(user)}/revoke_tokens", tls)

@@ -85,7 +85,7 @@ export class Retries {
     const { signal } = this.#options
     throwIfAborted(signal)
     if (error instanceof StreamError) throw error
-    const isRefusal = isResponse(error) && !isTemporary(error.status)
+    const isRefusal = isResponse(error) && (!isTemporary(error.status) || isOverQuota(error))
     if (!isRefusal && error !== ENDED) this.#onFailure(error)
     await sleep(isRefusal ? this.#pauseAfterRefusal(error) : this.#nextPause(), signal)
     this.#beganAt = performance.now()
@@ -127,6 +127,11 @@ export function isResponse(error) {
 /** Returns whether the same request may get another status later. 501 and 505 say that a server lacks a feature. */
 export function isTemporary(status) {
   return status < 500 ? [408, 429].includes(status) : ![501, 505].includes(status)
+}
+
+/** Returns whether the app has used up its `storage` or its share of the cluster. That is no outage, and it lasts. */
+function isOverQuota({ status, text }) {
+  return status === 507 && /\bOOM app /.test(text)
 }
 
 /** Returns an error's text, without the URL, which may have a token. */

@@ -134,7 +134,10 @@ class OutcomeUnknown(Unavailable):
 
 
 class OutOfMemory(NotAccepted):
-    """The node has reached its memory limit for retained data, and no data may be dropped to free memory."""
+    """There is no room for the data, and no data may be dropped to make room.
+
+    Either the cluster is full, or the app that the message names has reached its `storage` or its share of the cluster.
+    """
 
     code = "OOM"
 
@@ -149,6 +152,15 @@ class Overloaded(NotAccepted):
     """The command was rejected because too much work is already in flight."""
 
     code = "BUSY"
+
+
+class RateLimited(Overloaded):
+    """The app has exceeded its `events_per_second`. A web application should respond with status 429."""
+
+
+def names_app(error: BusError) -> bool:
+    """True if an app's own limit or share has caused the error, so that the bus is healthy for all other apps."""
+    return error.reason.startswith("app ")
 
 
 class WrongType(BusError):

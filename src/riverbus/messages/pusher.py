@@ -259,6 +259,10 @@ def failure_of(reason: Reason, channel: str | None = None) -> Failure:
     return Failure(reason.cause.socket_code, reason, channel=channel)
 
 
+# Begins the producer of a BUS.PUBLISHRUN whose messages are an app's events. Nodes of 0.9 take it for any other name.
+TRIGGER_PRODUCER = b"bus.event:"
+
+
 class Event(msgspec.Struct, frozen=True, omit_defaults=True):
     """An event as the bus has it. `socket` is the web client that must not get it; `data` is JSON.
 

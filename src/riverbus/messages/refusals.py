@@ -183,7 +183,14 @@ class Cause(Enum):
         507,
         0,
         "not done: {problem}",
-        "Run `riverbus doctor` to see which resource is full. Then add capacity or delete data.",
+        "If the text names an app, delete data of that app or raise the limit that it names. Otherwise, run "
+        "`riverbus doctor` to see which resource is full.",
+    )
+    STORAGE_FULL_MIDWAY = (
+        507,
+        0,
+        "only some of the request's channels have its events: {problem}",
+        "Delete data of the app or raise the limit. Then repeat the request with the same idempotency key.",
     )
     OUTCOME_UNKNOWN = (
         504,
@@ -766,7 +773,7 @@ class Cause(Enum):
     EVENTS_TOO_FAST = (
         429,
         0,
-        "this app may make {most} events and writes a second at each node: the app's setting is events_per_second",
+        "app {app} may make {most} events and writes a second at each node: the app's setting is events_per_second",
         "Send events at a lower rate, or raise the app's `events_per_second` setting.",
     )
     PAYLOAD_TOO_LARGE = (

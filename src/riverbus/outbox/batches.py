@@ -66,7 +66,9 @@ def default_name(database_name: str) -> str:
 class Batches:
     """One relay's run of consecutive batches. After any exception, a new one must begin with the claimed batch."""
 
-    def __init__(self, database: Database, bus: Bus, prefix: str, name: str | None) -> None:
+    def __init__(self, database: Database, bus: Bus, prefix: str, name: str | None, rate: int = 0) -> None:
+        """`rate` is the app's `events_per_second`. A batch is indivisible, so it must not have more rows than that."""
+        self._rows_max = min(rate or limits.SQL_OUTBOX_BATCH_ROWS_MAX, limits.SQL_OUTBOX_BATCH_ROWS_MAX)
         self._database = database
         self._bus = bus
         self._prefix = prefix
@@ -131,7 +133,7 @@ class Batches:
     def _take_rows(self) -> list[Waiting]:
         rows: list[Waiting] = []
         size = 0
-        while self._ahead and len(rows) < limits.SQL_OUTBOX_BATCH_ROWS_MAX and size < limits.ENTRY_BYTES_TARGET:
+        while self._ahead and len(rows) < self._rows_max and size < limits.ENTRY_BYTES_TARGET:
             rows.append(self._ahead.popleft())
             size += rows[-1].size
         return rows

@@ -13,7 +13,7 @@ from riverbus import limits, sync
 from riverbus.client.address import parse_url
 from riverbus.client.commander import randomized
 from riverbus.client.values import Refused
-from riverbus.messages import BusError
+from riverbus.messages import BusError, OutOfMemory, RateLimited
 from riverbus.outbox.batches import Batches, Overtaken, default_name, logger
 from riverbus.outbox.database import Database
 from riverbus.outbox.drivers import DatabaseError
@@ -117,9 +117,9 @@ class Relay:
 
     def _take_turn(self, bus: sync.Bus) -> None:
         """Probes the database, compares it with the bus, and relays until the next report is due."""
-        self._prefix = self._prefix_at(bus)
+        self._prefix, rate = self._app_at(bus)
         database = self._primary.probed()
-        batches = Batches(database, bus, self._prefix, self._new_name)
+        batches = Batches(database, bus, self._prefix, self._new_name, rate)
         self._name = batches.name
         hidden_rows = database.hidden_rows()
         concern = hidden_rows or self._primary.renewal_problem
@@ -158,14 +158,14 @@ class Relay:
             if token == before:
                 return
 
-    def _prefix_at(self, bus: sync.Bus) -> str:
-        """Returns the prefix of the app's channels. Raises Refused, so that no row is deleted for a wrong app."""
+    def _app_at(self, bus: sync.Bus) -> tuple[str, int]:
+        """Returns the app's prefix and rate. Raises Refused, so that no row is deleted for a wrong app."""
         named = () if self._app is None else (self._app,)
         found = bus.execute("BUS.APP", *named, is_read=True)
         if found is None:
             unknown = f"app must be the id of an app, got {self._app!r}: see `riverbus app list`"
             raise Refused("ERR", unknown if named else _NO_APP)
-        return str(found[b"prefix"].decode())
+        return found[b"prefix"].decode(), found.get(b"events_per_second", 0)
 
     def _on_failure(self, bus: sync.Bus, error: Exception) -> None:
         is_expected = isinstance(error, BusError | DatabaseError)
@@ -179,7 +179,7 @@ class Relay:
                 f"the database request failed: {error}" if is_expected else f"the relay failed: {type(error).__name__}"
             )
         self._log_problem("outbox events are delayed because %s", problem, None if is_expected else error)
-        is_bus_down = isinstance(error, BusError) and not isinstance(error, Refused)
+        is_bus_down = isinstance(error, BusError) and not isinstance(error, Refused | OutOfMemory | RateLimited)
         if not is_bus_down:
             self._report_problem(bus, problem)
         self._stopping.wait(randomized(_RETRY_S))

@@ -16,6 +16,7 @@ STAYING = SUBSCRIBING | _LEAVING  # a proxy that ran one of these would keep the
 _ALWAYS = STAYING | {
     commands.PublishOnce,
     commands.PublishRun,
+    commands.Trigger,
     commands.Ping,
     commands.Select,
     commands.Answered,
@@ -36,7 +37,7 @@ KEY_WRITES = frozenset(kind for kind, facts in FACTS.items() if facts.is_plain) 
 # These need not see a subscriber's subscriptions, so they stay in the batch of the commands before them.
 _ALIKE_AT_HOME = AT_NODE | {commands.Publish}
 # Beside reads, these change nothing but their own connection, or nothing by running twice.
-_REPEATABLE = (_ALWAYS - STAYING - {commands.PublishOnce, commands.PublishRun}) | {
+_REPEATABLE = (_ALWAYS - STAYING - {commands.PublishOnce, commands.PublishRun, commands.Trigger}) | {
     commands.AclDryRun,
     commands.AclGenPass,
     commands.Auth,

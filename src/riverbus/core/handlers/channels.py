@@ -189,6 +189,11 @@ def prefixes_of_app(session: Session, command: BusApp) -> Reply:
             app = next((each for each in apps.values() if not each.prefix), None)
         else:
             app = apps.get(command.id.decode(errors="replace"))
-        return None if app is None else {b"prefix": app.prefix, b"stream_prefix": app.stream_prefix}
+        if app is None:
+            return None
+        about: dict[Reply, Reply] = {b"prefix": app.prefix, b"stream_prefix": app.stream_prefix}
+        if app.events_per_second:
+            about[b"events_per_second"] = app.events_per_second
+        return about
 
     return read_shards(session, (USERS_SHARD,), produce)

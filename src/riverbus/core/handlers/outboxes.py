@@ -48,7 +48,10 @@ from riverbus.messages import OK, ErrorReply, Reply
 
 def publish(session: Session, command: OutboxPublish) -> Reply:
     """Splits a batch by shard, and submits the parts."""
-    backend = session.backend
+    backend, pusher = session.backend, session.registry.applied.web_clients
+    rows = sum([len(run.row_ids) for run in command.runs])
+    if rows and pusher is not None and (refusal := pusher.gate.refusal_of_outbox(session, command.header.outbox, rows)):
+        return refusal
     denials = _denials(session, command.runs)
     for denial in denials.values():
         session.on_denied(denial, "toplevel")

@@ -52,6 +52,10 @@ def bus_lease(session: Session, command: commands.BusLease) -> Reply:
 def _submit(session: Session, write: StreamTake | StreamWrite) -> Reply:
     if session.pipeline.execution is not None:
         return _IN_TRANSACTION
+    pusher = session.registry.applied.web_clients
+    is_counted = isinstance(write, StreamTake) or bool(write.bodies)  # a writer can always renew or end its stream
+    if pusher is not None and is_counted and (refusal := pusher.gate.refusal_of_stream_write(session, write.key)):
+        return refusal
     return write_by_plan(session, write, _plan(session, write))
 
 

@@ -34,10 +34,11 @@ from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import Counters
 from riverbus.core.model.rules import MEMORY, NONE, QUORUM, ChannelRule
 from riverbus.limits import MESSAGE_BYTES_MAX
-from riverbus.messages import XADD, BusError, ErrorReply, Reply
+from riverbus.messages import XADD, BusError, DiskFull, ErrorReply, NotAccepted, OutcomeUnknown, OutOfMemory, Reply
 
 NO_KEYS = ErrorReply("NOKEYS this channel has durability none: it remembers no keys. Publish without one")
 # The commands for which `payloads_of` returns messages.
+_ERRORS = {error.code: error for error in (OutOfMemory, DiskFull, NotAccepted, OutcomeUnknown)}
 APPENDING = frozenset((Publish, PublishOnce, PublishRun, StreamWrite, XAdd))
 
 Label = TypeVar("Label")
@@ -170,6 +171,15 @@ def first_error(results: Sequence[Result]) -> BusError | ErrorReply | None:
     """
     errors = [result for result in results if isinstance(result, BusError | ErrorReply)]
     return min(errors, key=lambda error: isinstance(error, ErrorReply), default=None)
+
+
+def error_of(result: Result) -> BusError:
+    """Returns a failed write's error, with the type that belongs to its code."""
+    if isinstance(result, BusError):
+        return result
+    assert isinstance(result, ErrorReply)
+    code, _, reason = result.text.partition(" ")
+    return _ERRORS.get(code, BusError)(reason)
 
 
 # --- channel rules ----------------------------------------------------------------------------------------------------

@@ -87,7 +87,7 @@ def _has(session: WebSession, name: str) -> bool:
     if name == SIGN_IN:
         return session.signed_in is not None
     channel = session.app.prefix + name.encode()
-    return channel in session.subscribed["bus"] or channel in session.member_of
+    return channel in session.subscribed["bus"] or channel in session.member_of or channel in session.delayed
 
 
 def renew(session: WebSession, said: Renew) -> None:

@@ -97,8 +97,11 @@ class Presence:
 
     # --- clients come and go ------------------------------------------------------------------------------------------
 
-    def join(self, session: WebSession, wanted: Join, channel: bytes) -> None:
-        """Joins an authorized client to the channel. It is answered once its member is in the log."""
+    def join(self, session: WebSession, wanted: Join, channel: bytes, has_waited: bool) -> None:
+        """Joins an authorized client to the channel. It is answered once its member is in the log.
+
+        `has_waited` is True if the join has already been delayed for a rate (join_pace.py).
+        """
         if session in self._audience.get(channel, ()):
             self._send_list(session, channel)
             return
@@ -115,6 +118,10 @@ class Presence:
             self._refuse_full(session, wanted, channel)
             return
         pair = channel, member
+        is_new = member not in present and pair not in self._local and not session.may_resume(channel)
+        again = partial(subscribing.enter, self, session, wanted, channel, has_waited=True)
+        if not has_waited and session.pusher.join_pace.delays(session, channel, again, member if is_new else b""):
+            return
         wait = _Wait(wanted, self._backend.time(), info, may_lag=pair in self._local)
         self.hold(session, channel, member, wait, hooks_wanted(session.app) & ~COUNTS)
         if wait.may_lag:

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from riverbus.core.access.tokens import Tokens
     from riverbus.core.ports.interfaces import Backend, Done
     from riverbus.core.pusher.debug_log import DebugLog
+    from riverbus.core.pusher.join_pace import JoinPace
     from riverbus.core.pusher.keepalives import Keepalives
     from riverbus.core.pusher.session import WebSession
     from riverbus.core.pusher.user_connections import AccessHolders
@@ -106,6 +107,7 @@ class WebSessions(Protocol):
     debug: DebugLog
     handlers: Handlers
     holders: AccessHolders
+    join_pace: JoinPace
     keepalives: Keepalives
     tokens: Tokens
     traffic: defaultdict[str, AppTraffic]

@@ -23,7 +23,7 @@ from riverbus._native import size_of
 from riverbus.commands import Publish, PublishOnce
 from riverbus.core.delivery.subscriber import Delivery
 from riverbus.core.model.rules import NONE, QUORUM, ChannelRule
-from riverbus.core.ports.writes import NO_KEYS, Result, Write, ack_of, first_error, split
+from riverbus.core.ports.writes import NO_KEYS, Result, Write, ack_of, error_of, first_error, split
 from riverbus.messages import (
     ID_MIN,
     PUBLISH,
@@ -32,6 +32,7 @@ from riverbus.messages import (
     NotAccepted,
     OutcomeUnknown,
     RunIds,
+    names_app,
 )
 from riverbus.messages.pusher import RESERVED_EVENTS, SOCKET_ID, TRACEPARENT, App, Event, is_target
 from riverbus.messages.pusher import BadRequest as BadRequest
@@ -81,6 +82,10 @@ class NewEvent(msgspec.Struct):
         traceparent = self.traceparent if self.traceparent and TRACEPARENT.fullmatch(self.traceparent) else None
         data = msgspec.Raw(msgspec.json.encode(self.data))
         return msgspec.json.encode(Event(self.name, data, self.socket_id or None, traceparent=traceparent))
+
+
+class PartlyRefused(OutcomeUnknown):
+    """An app has reached a limit in the middle of a request, so only some of the request's messages were published."""
 
 
 class _Requests(msgspec.Struct, Generic[Asker]):
@@ -219,9 +224,12 @@ def _error_of(results: Sequence[Result]) -> BusError | None:
     """
     if (error := first_error(results)) is None:
         return None
-    if all(isinstance(each, BusError | ErrorReply) and not isinstance(each, OutcomeUnknown) for each in results):
-        return error if isinstance(error, BusError) else NotAccepted(error.text)
-    return OutcomeUnknown("some of its channels may have it")
+    errors = [error_of(each) for each in results if isinstance(each, BusError | ErrorReply)]
+    is_known = not any(isinstance(each, OutcomeUnknown) for each in errors)
+    is_of_app = all(map(names_app, errors))
+    if is_known and len(errors) == len(results):
+        return errors[0] if is_of_app else error if isinstance(error, BusError) else NotAccepted(error.text)
+    return PartlyRefused(str(errors[0])) if is_of_app else OutcomeUnknown("some of its channels may have it")
 
 
 def _id_of(result: Result) -> bytes:

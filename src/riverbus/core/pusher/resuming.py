@@ -87,6 +87,11 @@ class NamedSession(WebSession):
 
         The client subscribes as soon as it is greeted.
         """
+        name, self.web_client = self.web_client, b""  # a session without a name writes nothing when it ends
+        self.pusher.join_pace.after_pace(self, name, partial(self._open, name, more))
+
+    def _open(self, name: bytes, more: Mapping[str, object]) -> None:
+        self.web_client = name
         self.returns.open(self, partial(WebSession.greet, self, more))
 
     def take_offset(self, offset: WebOffset) -> None:
@@ -98,9 +103,10 @@ class NamedSession(WebSession):
     def admit(self, name: str, admission: Admission, then: Callable[[], None]) -> None:
         """Logs an admission, and calls `then` afterward. Those of channels that the client has left are dropped."""
         if not self.is_returning or len(self.admissions) >= 2 * self.app.channels_max:
-            held = {digest_of(self.name_of(channel)) for channel in (*self.subscribed["bus"], *self.joining)}
+            channels = *self.subscribed["bus"], *self.joining, *self.delayed
+            held = {digest_of(self.name_of(channel)) for channel in channels}
             self.admissions = {digest: each for digest, each in self.admissions.items() if digest in held}
-        follows_gap = self._may_resume(self.app.prefix + name.encode())
+        follows_gap = self.may_resume(self.app.prefix + name.encode())
         self.admissions[digest_of(name)] = admission._replace(follows_gap=follows_gap)
         self._save_admissions(then)
 
@@ -121,7 +127,7 @@ class NamedSession(WebSession):
         """Drops the admission to a requested channel, unless the client still has that channel or is resuming it."""
         channel = self.app.prefix + name.encode()
         is_held = channel in self.subscribed["bus"] or channel in self.joining or channel in self.member_of
-        if not is_held and not self._may_resume(channel):
+        if not is_held and channel not in self.delayed and not self.may_resume(channel):
             self.admissions.pop(digest_of(name), None)
 
     def _save_admissions(self, then: Callable[[], None]) -> None:
@@ -155,12 +161,12 @@ class NamedSession(WebSession):
             digests |= self.digests
         return tuple(sorted(digests))
 
-    def _may_resume(self, channel: bytes) -> bool:
+    def may_resume(self, channel: bytes) -> bool:
         is_known = self.digests is None or crc32(channel) in self.digests
         return self.is_returning and is_known and channel not in self.resumed
 
     def missed_since(self, channel: bytes) -> MessageId | None:
-        if not self._may_resume(channel):
+        if not self.may_resume(channel):
             return None
         if self.digests is not None:
             self.digests.remove(crc32(channel))

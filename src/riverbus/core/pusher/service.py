@@ -41,7 +41,9 @@ from riverbus.core.pusher import client_events, debug_log, grants, search, subsc
 from riverbus.core.pusher.client_events import ClientWebhookEvents
 from riverbus.core.pusher.counts import SubscriberCounts
 from riverbus.core.pusher.debug_log import DebugLog
+from riverbus.core.pusher.event_gate import EventGate
 from riverbus.core.pusher.hooks import Hooks, hooks_wanted, wants
+from riverbus.core.pusher.join_pace import JoinPace
 from riverbus.core.pusher.keepalives import Keepalives
 from riverbus.core.pusher.members import Presence
 from riverbus.core.pusher.ports import AppTraffic, Handlers, WebEncoder
@@ -137,7 +139,9 @@ class PusherService:
         self._origin = origin
         self._opened = 0
         self.tally = Tally()
-        self.event_rates = Rates(self.tally, EVENTS)  # of events and writes of streams, by the app's id
+        self.event_rates = Rates(self.tally, EVENTS)  # of events, writes of streams and joins, by the app's id
+        self.gate = EventGate(self.event_rates, self.app_of, self.app_of_stream)
+        self.join_pace = JoinPace(registry, self.event_rates)
         self._arrivals = Rates(self.tally, ARRIVALS)  # by key and address
         self._queue: deque[WebSession] = deque()  # the clients, in the order in which they are polled
         self._queue_lengths: deque[int] = deque(maxlen=limits.WEB_POLL_S)  # at the latest polls

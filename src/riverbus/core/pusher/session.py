@@ -22,6 +22,7 @@ from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import CLIENT_KILLED
 from riverbus.core.ports.interfaces import Output
 from riverbus.core.pusher.drop_reasons import drop_reason_of
+from riverbus.core.pusher.join_pace import DelayedJoin
 from riverbus.core.pusher.ports import AppTraffic, OriginCheck, WebEncoder, WebSessions
 from riverbus.core.pusher.shared_limits import NOTHING
 from riverbus.core.pusher.signatures import signer_of
@@ -61,7 +62,9 @@ class WebSession(Subscriber):
         "access_stamp",
         "app",
         "began_at",
+        "channels_peak",
         "checks_grants_at",
+        "delayed",
         "encoders",
         "ended_by",
         "grace_s",
@@ -74,6 +77,7 @@ class WebSession(Subscriber):
         "is_pinged",
         "is_resuming",
         "joining",
+        "joins_paid_at",
         "last_words",
         "member_of",
         "missed_counts",
@@ -125,6 +129,9 @@ class WebSession(Subscriber):
         # Subscriptions that wait for the disk, in order.
         self.joining: dict[bytes, tuple[Join, Callable[[Past], None]]] = {}
         self.is_joining = False  # a task works on them
+        self.delayed: dict[bytes, DelayedJoin] = {}  # subscriptions that wait for a rate (join_pace.py)
+        self.channels_peak = 0  # the most channels that it has had at a time
+        self.joins_paid_at = 0.0  # when its pace will have caught up with its joins
         self.postponed: tuple[ClientEvent, ...] = ()  # these wait for that task
         self.is_mute = is_mute
         self.ping_spacing_bytes = 0 if is_mute else limits.WEB_PING_SPACING_BYTES
@@ -270,7 +277,7 @@ class WebSession(Subscriber):
 
     def _all_channels(self) -> list[bytes]:
         """Returns the channels that the client has, or waits for."""
-        return list({**self.subscribed["bus"], **self.joining, **self.member_of})
+        return list({**self.subscribed["bus"], **self.joining, **self.delayed, **self.member_of})
 
     def private_names(self) -> list[str]:
         return [name for name in map(self.name_of, self._all_channels()) if name.startswith(PRIVATE)]
@@ -278,8 +285,10 @@ class WebSession(Subscriber):
     @property
     def is_starting(self) -> bool:
         """True if the client may have been admitted to a channel whose subscription has not begun."""
-        return self.is_joining or any(
-            self.app.prefix + name.encode() not in self.subscribed["bus"] for name in self.grants
+        return (
+            self.is_joining
+            or bool(self.delayed)
+            or any(self.app.prefix + name.encode() not in self.subscribed["bus"] for name in self.grants)
         )
 
     def withdraw(self, scope: str) -> None:
@@ -337,6 +346,10 @@ class WebSession(Subscriber):
 
     def on_pong(self) -> None:
         """Does nothing here. A session that resumes by name takes a pong as proof that earlier events have arrived."""
+
+    def may_resume(self, channel: bytes) -> bool:
+        """True if the client has reconnected by name, and has yet to return to this channel."""
+        return False
 
     def missed_since(self, channel: bytes) -> MessageId | None:
         """Returns the id after which a returning client resumes, if it had the channel before."""
@@ -427,4 +440,5 @@ class WebSession(Subscriber):
             self.pusher.on_writable(self)
 
     def on_end(self) -> None:
+        self.delayed.clear()
         self.pusher.forget(self)

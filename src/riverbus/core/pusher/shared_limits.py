@@ -148,7 +148,7 @@ class Rates:
         self._seconds: OrderedDict[str, Second] = OrderedDict()
         self._tally = tally or Tally()
         self._what = what
-        self._tally.spenders[what] = self._count_of_others
+        self._tally.spenders[what] = self._add
 
     def is_over(self, who: str, per_second: int, now: float, count: int = 1) -> bool:
         """True if the sender is over its limit. If not, this call is counted. `per_second` 0: no limit."""
@@ -161,7 +161,16 @@ class Rates:
         self._tally.note(self._what, who, count)
         return False
 
-    def _count_of_others(self, who: str, count: int, now: float) -> None:
+    def left(self, who: str, per_second: int, now: float) -> int:
+        """Returns how many more uses the sender has in the present second."""
+        return max(0, per_second - _present(self._seconds.get(who, NOTHING), now)[1])
+
+    def count(self, who: str, count: int, now: float) -> None:
+        """Counts uses, whatever the sender's limit."""
+        self._add(who, count, now)
+        self._tally.note(self._what, who, count)
+
+    def _add(self, who: str, count: int, now: float) -> None:
         began, before = _present(self._seconds.get(who, NOTHING), now)
         self._keep(who, (began, before + count))
 

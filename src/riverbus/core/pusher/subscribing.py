@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from riverbus import limits
+from riverbus.commands import COUNTS, OCCUPANCY
 from riverbus.core.access.tokens import Grant, Tokens, is_token
 from riverbus.core.delivery.positions import may_be_lost
 from riverbus.core.delivery.starts import shards_of
@@ -35,6 +36,7 @@ from riverbus.core.model.counters import MEMBERS_FULL, RESTORE_GAP, WEB_UNSIGNED
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.queries import PresenceMembers
 from riverbus.core.pusher import admissions, grants, signed_urls
+from riverbus.core.pusher.hooks import hooks_wanted
 from riverbus.core.pusher.resuming import NamedSession
 from riverbus.core.pusher.session import FAILED, PRIVATE, Past, WebSession
 from riverbus.core.pusher.signatures import auth_refusal
@@ -79,17 +81,34 @@ def join(presence: Presence, session: WebSession, wanted: Join) -> None:
         wanted = replace(wanted, floor=_proven_floor(session, wanted))
     session.registry.fanout.spill()
     if name.startswith(_PRESENCE):
-        enter = partial(presence.join, session, wanted, channel)
-        if channel in session.member_of:
-            enter()
-        else:  # this only loads the channel. The client is admitted once it is a member
-            with_history(session, replace(wanted, floor=ID_MIN), channel, lambda _: enter())
+        enter(presence, session, wanted, channel)
     elif channel in session.subscribed["bus"]:
         session.notify(SUCCEEDED, {}, name)
     elif name.startswith(USER_CHANNEL):
         begin(session, wanted, channel)
     else:
-        begin(session, wanted, channel, partial(session.pusher.on_subscribed, session, channel))
+        then = partial(session.pusher.on_subscribed, session, channel)
+        if not _writes_log(session, name, channel) or not session.pusher.join_pace.delays(
+            session, channel, partial(begin, session, wanted, channel, then)
+        ):
+            begin(session, wanted, channel, then)
+
+
+def enter(presence: Presence, session: WebSession, wanted: Join, channel: bytes, has_waited: bool = False) -> None:
+    """Joins an authorized client to a presence channel. `has_waited`: the join was delayed, and may start now."""
+    start = partial(presence.join, session, wanted, channel, has_waited)
+    if channel in session.member_of:
+        start()
+    else:  # this only loads the channel. The client is admitted once it is a member
+        with_history(session, replace(wanted, floor=ID_MIN), channel, lambda _: start())
+
+
+def _writes_log(session: WebSession, name: str, channel: bytes) -> bool:
+    """True if a subscription to a channel without members may write the log, or repeats one that is delayed."""
+    if channel in session.joining:
+        return False
+    is_watched = bool(session.app.webhooks) and bool(hooks_wanted(session.app) & (OCCUPANCY | COUNTS))
+    return is_watched or channel in session.delayed or (isinstance(session, NamedSession) and name.startswith(PRIVATE))
 
 
 def _proven_floor(session: WebSession, wanted: Join) -> MessageId | None:
@@ -410,12 +429,12 @@ def _refusal(session: WebSession, wanted: Join, channel: bytes, grant: Grant | R
 def _is_one_too_many(session: WebSession, channel: bytes) -> bool:
     """True if this channel would exceed the app's limit of channels for one connection.
 
-    Channels that still wait for the disk or the log count too. A signed-in user's own channel does not.
+    Channels that still wait for the disk, the log or a rate count too. A signed-in user's own channel does not.
     """
     held, joining, member_of = session.subscribed["bus"], session.joining, session.member_of
-    if len(held) + len(joining) + len(member_of) < session.app.channels_max:
+    if len(held) + len(joining) + len(member_of) + len(session.delayed) < session.app.channels_max:
         return False
-    channels = {*held, *joining, *member_of}
+    channels = {*held, *joining, *member_of, *session.delayed}
     if session.signed_in is not None:
         channels.discard(session.app.prefix + USER_CHANNEL.encode() + session.signed_in[0])
     return len(channels) >= session.app.channels_max and channel not in channels
@@ -476,6 +495,7 @@ def quit_(presence: Presence, session: WebSession, wanted: Quit) -> None:
     channel = session.app.prefix + wanted.channel.encode()
     session.registry.fanout.spill()
     session.joining.pop(channel, None)
+    session.delayed.pop(channel, None)
     if session.pusher.debug.watches and channel in session.subscribed["bus"]:
         session.pusher.debug.note(session, SUBSCRIPTION, "unsubscribed", wanted.channel)
     session.unsubscribe("bus", channel)

@@ -43,6 +43,9 @@ class UnidentifiedSession(Protocol):
     def joining(self) -> Container[bytes]: ...
 
     @property
+    def delayed(self) -> Container[bytes]: ...
+
+    @property
     def is_starting(self) -> bool: ...
 
     def send_away(self, failure: Failure) -> None: ...
@@ -83,7 +86,9 @@ class UnidentifiedSessions:
         self._joining[app_id] = joining
         groups = [members for _, members in self._fanout.receiving([channel])]
         subscribers = [each for members in groups for each in cast("Iterable[UnidentifiedSession]", members)]
-        starting = [each for each in joining if channel in each.joining or name in each.grants]
+        starting = [
+            each for each in joining if channel in each.joining or channel in each.delayed or name in each.grants
+        ]
         return [each for each in subscribers if each in known] + starting
 
     def turn_away(self, session: UnidentifiedSession, name: str) -> None:

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from riverbus.commands import (
     FACTS,
@@ -32,8 +32,11 @@ from riverbus.core.delivery.durable.names import DurableNames
 from riverbus.core.delivery.subscriber import Delivery
 from riverbus.core.ports.results import AppliedEntry, BatchResult, Event
 from riverbus.core.sessions.settings import NodeSettings
-from riverbus.messages import PUBLISH
+from riverbus.messages import PUBLISH, ErrorReply
 from riverbus.messages.pusher import App
+
+if TYPE_CHECKING:
+    from riverbus.core.sessions.session import Session
 
 _FOLLOWED = frozenset(kind for kind, facts in FACTS.items() if facts.is_followed)
 
@@ -46,10 +49,27 @@ class WriteTap(Protocol):
     def on_user_changed(self, name: str, user: User | None) -> None: ...
 
 
+class AppGate(Protocol):
+    """Applies an app's settings to the Redis commands that carry its events (core/pusher/event_gate.py)."""
+
+    def passes_whole(self, channel: bytes, payloads: Sequence[bytes], now: float) -> bool: ...
+
+    def admit_trigger(
+        self, session: Session, channel: bytes, payloads: Sequence[bytes]
+    ) -> tuple[int, ErrorReply | None]: ...
+
+    def refusal_of_stream_write(self, session: Session, key: bytes) -> ErrorReply | None: ...
+
+    def refusal_of_outbox(self, session: Session, outbox: bytes, rows: int) -> ErrorReply | None: ...
+
+
 class WebClients(Protocol):
     """Applies the commands of `commands/pusher.py` to this node's Pusher clients (core/pusher/service.py)."""
 
     by_id: dict[str, App]
+
+    @property
+    def gate(self) -> AppGate: ...
 
     def on_write(self, command: Command, outcome: object) -> None: ...
 

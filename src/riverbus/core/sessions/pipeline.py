@@ -55,6 +55,7 @@ from riverbus.commands import (
     Publish,
     Reset,
     Subscribe,
+    Trigger,
     XRead,
     count_of,
     declared_names,
@@ -78,6 +79,7 @@ from riverbus.core.sessions.long_replies import CHUNK_BYTES, BoundedEncoder, Lon
 from riverbus.core.sessions.message_barrier import MAY_NEED_BARRIER, MessageBarrier, needs_barrier
 from riverbus.core.sessions.sequencing import MAY_OPEN, Sequencing, count_without_sequence
 from riverbus.core.sessions.transaction import Execution, may_write, names_of_exec, refuse
+from riverbus.core.sessions.triggers import start_triggers
 from riverbus.core.sessions.work_window import WorkWindow
 from riverbus.core.sessions.writing import start_batch
 from riverbus.messages import BusError, Couples, ErrorReply, Members, Push, Reply, Several
@@ -268,6 +270,9 @@ class Pipeline:
         """
         session = self._session
         registry = session.registry
+        trigger = None
+        if type(asked) is Trigger:  # it is checked, and queued by MULTI, as the publish that it wraps
+            trigger, asked = asked, asked.write
         facts = FACTS[type(asked)]
         if session.is_closing:
             return 1  # the command is dropped
@@ -282,7 +287,7 @@ class Pipeline:
             return count
 
         has_followers = at < len(behind)
-        if has_followers and self._own_ways <= 0 and self.opens_sequence(asked, behind, at):
+        if has_followers and self._own_ways <= 0 and trigger is None and self.opens_sequence(asked, behind, at):
             return self._try_sequence(asked, len(behind) - at)
 
         if type(asked) is Multi:
@@ -321,7 +326,11 @@ class Pipeline:
         if self._queue.left <= 0:
             session.want_turn()
             return 0
-        return self._start(asked, command, behind, at)
+        if trigger is None:
+            return self._start(asked, command, behind, at)
+        count = start_triggers(session, trigger, behind, at) if self._is_ordinary else 0
+        self._queue.left -= facts.cost_us * count
+        return count or self._start(trigger, trigger, behind, at)
 
     # --- why a command waits ----------------------------------------------------------------------------------------
 

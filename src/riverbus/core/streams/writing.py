@@ -20,15 +20,14 @@ from riverbus._native import size_of
 from riverbus.commands import StreamDelete, StreamTake, StreamWrite, StreamWritten, written_of
 from riverbus.core.delivery.subscriber import Delivery
 from riverbus.core.model.rules import QUORUM
-from riverbus.core.ports.writes import Result, Write, ack_of
-from riverbus.messages import BusError, DiskFull, ErrorReply, NotAccepted, OutcomeUnknown, OutOfMemory, Unavailable
+from riverbus.core.ports.writes import Result, Write, ack_of, error_of
+from riverbus.messages import BusError, DiskFull, ErrorReply, OutcomeUnknown, OutOfMemory, Unavailable
 from riverbus.messages.pusher import BadRequest
 from riverbus.messages.refusals import Cause
 
 Asker = TypeVar("Asker")  # stands for a request
 Change: TypeAlias = StreamWrite | StreamTake | StreamDelete
 Outcome: TypeAlias = StreamWritten | BusError
-_ERRORS = {error.code: error for error in (OutOfMemory, DiskFull, NotAccepted, OutcomeUnknown)}
 
 
 class PendingWrite(msgspec.Struct, Generic[Asker]):
@@ -104,7 +103,7 @@ class Writes(Generic[Asker]):
         backend, ended, again = self._backend, [], []
         outcomes: list[Outcome] = []
         for attempt, result in zip(attempts, results, strict=True):
-            outcome = written_of(result) if isinstance(result, bytes) else _error_of(result)
+            outcome = written_of(result) if isinstance(result, bytes) else error_of(result)
             if isinstance(outcome, BusError):
                 attempt.may_be_done |= isinstance(outcome, OutcomeUnknown)
                 if backend.time() < attempt.began + backend.wait_s and _may_repeat(attempt.command, outcome):
@@ -122,14 +121,6 @@ class Writes(Generic[Asker]):
         for attempt in attempts:
             self._add(attempt)
         self.submit()
-
-
-def _error_of(result: Result) -> BusError:
-    if isinstance(result, BusError):
-        return result
-    assert isinstance(result, ErrorReply)
-    code, _, reason = result.text.partition(" ")
-    return _ERRORS.get(code, BusError)(reason)
 
 
 def _may_repeat(command: Change, error: BusError) -> bool:

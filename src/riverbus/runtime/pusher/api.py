@@ -19,6 +19,7 @@ import msgspec
 from riverbus import limits
 from riverbus._native import parse_query
 from riverbus.core.pusher import admissions, publishing
+from riverbus.core.pusher.event_gate import too_fast
 from riverbus.core.pusher.publishing import BadRequest, NewEvent, Publications
 from riverbus.core.pusher.signatures import is_signed_body, request_refusal
 from riverbus.core.pusher.subscribing import is_private
@@ -165,7 +166,7 @@ class Api:
         if app.events_per_second:
             count = sum(len(event.targets()) for event in events)
             if self._rates.is_over(app.id, app.events_per_second, self._core.time(), count):
-                raise _too_fast(app)
+                raise BadRequest(too_fast(app))
         return wants_info
 
     async def publish(self, app: App, event: NewEvent) -> list[bytes]:
@@ -177,7 +178,7 @@ class Api:
         if not app.is_enabled:
             raise BadRequest(Cause.APP_DISABLED())
         if self._rates.is_over(app.id, app.events_per_second, self._core.time(), len(event.targets())):
-            raise _too_fast(app)
+            raise BadRequest(too_fast(app))
         ids: list[bytes] = await self._turn.call(publishing.publish, self._core.registry, app, [event])
         self._receipt(app, ids)
         return ids
@@ -270,10 +271,6 @@ def _sent_s(exchange: Exchange) -> int:
 def acknowledge(exchange: Exchange, outcome: object) -> None:
     """Responds to a write that has no result to report."""
     exchange.respond(failure(outcome) if isinstance(outcome, BusError) else json({}))
-
-
-def _too_fast(app: App) -> BadRequest:
-    return BadRequest(Cause.EVENTS_TOO_FAST(most=app.events_per_second))
 
 
 def _apply_headers(events: Sequence[NewEvent], key: str, traceparent: str) -> None:

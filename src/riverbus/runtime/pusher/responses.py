@@ -11,8 +11,8 @@ import re
 import msgspec
 
 from riverbus._native import Request
-from riverbus.core.pusher.publishing import BadRequest
-from riverbus.messages import OutcomeUnknown
+from riverbus.core.pusher.publishing import BadRequest, PartlyRefused
+from riverbus.messages import OutcomeUnknown, OutOfMemory, names_app
 from riverbus.messages.refusals import Cause, Reason
 
 EVENT_STREAM = "text/event-stream"
@@ -70,6 +70,10 @@ def json(value: object, *headers: str) -> Response:
 
 def failure(error: Exception) -> Response:
     """Returns the response for an error."""
+    if isinstance(error, OutOfMemory) and names_app(error):
+        return refused(Cause.STORAGE_FULL(problem=error))
+    if isinstance(error, PartlyRefused):
+        return refused(Cause.STORAGE_FULL_MIDWAY(problem=error.reason))
     if isinstance(error, OutcomeUnknown | TimeoutError):
         return refused(Cause.OUTCOME_UNKNOWN())
     reason = error.reason if isinstance(error, BadRequest) else Cause.NOT_DONE(problem=error)

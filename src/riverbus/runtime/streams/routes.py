@@ -22,6 +22,7 @@ from riverbus.commands import StreamDelete, StreamTake, StreamVerdict, StreamWri
 from riverbus.core.access.tokens import bearer_of
 from riverbus.core.model.counters import WEB_FULL, WEB_REFUSED, WEB_UNSIGNED
 from riverbus.core.ports.interfaces import Output
+from riverbus.core.pusher.event_gate import too_fast
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.streams.ports import EventEncoder, Shared
 from riverbus.core.streams.reading import LiveReader, StreamRead
@@ -233,7 +234,7 @@ class StreamRoutes:
             return
         most = app.events_per_second
         if most and self._pusher.event_rates.is_over(app.id, most, self._core.time()):
-            raise BadRequest(Cause.EVENTS_TOO_FAST(most=most))
+            raise BadRequest(too_fast(app))
         if tenants:
             self._shares.admit(tenants, command, exchange)
         try:

@@ -11,6 +11,7 @@ from functools import partial
 from riverbus import commands
 from riverbus.limits import IDEMPOTENCY_KEY_BYTES_MAX, MESSAGE_BYTES_MAX, PUBLISH_RUN_MESSAGES_MAX
 from riverbus.messages import PUBLISH, SPUBLISH
+from riverbus.messages.pusher import TRIGGER_PRODUCER
 from riverbus.wire.redis.grammar import Arguments, Option, Options, wrong_use
 from riverbus.wire.redis.parsing import (
     LimitError,
@@ -24,7 +25,8 @@ from riverbus.wire.redis.parsing import (
 from riverbus.wire.redis.row import CommandRow, container, row
 
 _SEQUENCE_ERROR = "ERR sequence must be an integer of 0 or more"
-_PUBLISH = Options(Option("KEY <key>", is_once=True))
+_PUBLISH = Options(Option("KEY <key>", is_once=True), Option("EVENT", is_once=True))
+_TRIGGER_BYTES = len(TRIGGER_PRODUCER)
 _SINCE = Options(Option("SINCE <id>", is_once=True))
 
 # --- publishing -------------------------------------------------------------------------------------------------------
@@ -35,22 +37,25 @@ def parse_publish(kind: int, args: list[bytes]) -> commands.Publish:
     return commands.Publish(_writable(args[1], args[2]), kind, [args[2]])
 
 
-def parse_bus_publish(args: list[bytes]) -> commands.Publish | commands.PublishOnce:
-    """Parses `BUS.PUBLISH channel message [KEY key]`.
+def parse_bus_publish(args: list[bytes]) -> commands.Publish | commands.PublishOnce | commands.Trigger:
+    """Parses `BUS.PUBLISH channel message [KEY key] [EVENT]`.
 
     The command is like PUBLISH, but replies with the message's ID. KEY is an idempotency key: a retry with the same key
-    does not publish again.
+    does not publish again. EVENT marks the message as an app's event.
     """
     channel = _writable(args[1], args[2])
     if len(args) == 3:
         return commands.Publish(channel, PUBLISH, [args[2]], "id")
-    key = _PUBLISH.read(args, 3)["key"]
+    options = _PUBLISH.read(args, 3)
+    if (key := options.get("key")) is None:
+        return commands.Trigger(channel, commands.Publish(channel, PUBLISH, [args[2]], "id"))
     if not 0 < len(key) <= IDEMPOTENCY_KEY_BYTES_MAX:
         raise LimitError(f"ERR idempotency key must have 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes, got {len(key)}")
-    return commands.PublishOnce(channel, PUBLISH, args[2], key)
+    once = commands.PublishOnce(channel, PUBLISH, args[2], key)
+    return commands.Trigger(channel, once) if "event" in options else once
 
 
-def parse_bus_publishrun(args: list[bytes]) -> commands.PublishRun:
+def parse_bus_publishrun(args: list[bytes]) -> commands.PublishRun | commands.Trigger:
     """Parses `BUS.PUBLISHRUN channel producer sequence message [message ...]`."""
     channel, producer, sequence = args[1:4]
     payloads = tuple(args[4:])
@@ -62,7 +67,8 @@ def parse_bus_publishrun(args: list[bytes]) -> commands.PublishRun:
     if (size := sum(map(len, payloads))) > MESSAGE_BYTES_MAX:
         what = "run" if len(payloads) > 1 else "message"
         raise LimitError(f"ERR {what} of {size} bytes, the limit is {MESSAGE_BYTES_MAX}")
-    return commands.PublishRun(channel, producer, integer(sequence, _SEQUENCE_ERROR, 0), payloads)
+    run = commands.PublishRun(channel, producer, integer(sequence, _SEQUENCE_ERROR, 0), payloads)
+    return commands.Trigger(channel, run) if producer[:_TRIGGER_BYTES] == TRIGGER_PRODUCER else run
 
 
 def _writable(channel: bytes, message: bytes) -> bytes:
