@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 import redis.asyncio as redis
@@ -11,6 +12,7 @@ import redis.asyncio as redis
 from riverbus import limits
 from riverbus.bridge import mirror
 from riverbus.bridge.streams import REDIS, RIVERBUS, TRIMMED, Stream, Streams
+from riverbus.client.values import error_from_reply
 from tests.bridge.scene import DEADLINE_S, Scene
 from tests.kit.deadlines import deadline
 from tests.kit.plugin import variation
@@ -216,6 +218,30 @@ async def test_trimming_spares_what_the_other_side_has_and_is_not_copied_yet() -
         stream.read[RIVERBUS] = read
         await streams._trim(b"s", stream)
     assert trimmed == [(RIVERBUS, b"3-1"), (RIVERBUS, b"9-0")]
+
+
+@pytest.mark.parametrize("form", ["{}", "EXECABORT Transaction discarded because of: {}"])
+async def test_a_stream_of_an_app_at_its_quota_holds_up_no_other_and_is_tried_again(form: str) -> None:
+    nobody: Any = None
+    streams, full = Streams(nobody, 0, (b"*",), nobody), {b"shop:s"}
+
+    async def copy(key: bytes, *_: object) -> None:
+        if key in full:
+            raise error_from_reply(form.format("OOM app shop has reached its own limit for stored data (storage)"))
+        copied.append(key)
+
+    async def begin(key: bytes) -> None:
+        streams._streams[key] = Stream(b"0-0")
+
+    copied: list[bytes] = []
+    entries = {key: [[b"1-0", [b"n", b"1"]]] for key in (b"shop:s", b"blog:s")}
+    streams._call, streams._copy, streams._begin = AsyncMock(return_value=(b"0", list(entries))), copy, begin
+    for refused in (["shop:s"], []):
+        await streams._find()
+        await streams._read(REDIS, AsyncMock(**{"call.return_value": entries}), dict(streams._streams), 10)
+        assert [each["stream"] for each in streams.report()["refused"]] == refused
+        full.clear()
+    assert copied == [b"blog:s", b"shop:s", b"blog:s"]
 
 
 async def test_entries_that_are_too_large_for_one_reply_are_mirrored(there: Scene, monkeypatch) -> None:

@@ -122,6 +122,13 @@ scenario("a writer that gave up is released", async () => {
   assert.equal(requests.renew[1]["Writer-Release"], listed[1]);
 });
 
+scenario("an app at its quota is refused at once, while a full disk is an outage", async () => {
+  const full = (text) => () => new Response(`not done: ${text}`, { status: 507 });
+  faults.append = [full("MISCONF the disk is full"), full("OOM app 1 has reached its own limit for stored data (storage)")];
+  await assert.rejects(write((answer) => answer.write(1)), { code: "refused", message: /app 1/ });
+  assert.equal(requests.append.filter(({ body }) => body === "[1]").length, 2);
+});
+
 scenario("renewals that are answered at once are paced, and a refused one fails the answer", async () => {
   faults.renew = [...Array(3).fill(() => Response.json({ index: 1, writers: listed })), status(401)];
   await assert.rejects(write(({ signal }) => once(signal, "abort")), { status: 401 });

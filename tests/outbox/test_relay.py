@@ -1,13 +1,18 @@
 """Relays on each real database, step by step. test_faults.py has whole processes."""
 
+import asyncio
 import json
 import sqlite3
+from collections import Counter
 from contextlib import closing, suppress
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
+import riverbus
 from riverbus import limits, sync
+from riverbus.messages.pusher import App
 from riverbus.outbox import DatabaseError, Relay
 from riverbus.outbox.batches import Batches, Overtaken
 from riverbus.outbox.database import Database
@@ -17,6 +22,7 @@ from riverbus.outbox.positions import SELECT_POSITION, position_of
 from riverbus.outbox.schema import FIRST_STATE
 from tests.kit.databases import kinds
 from tests.kit.waiting import until
+from tests.runtime.pusher.serving import serving
 
 only_sqlite = pytest.mark.parametrize("server", ["sqlite"], indirect=True)
 
@@ -302,6 +308,27 @@ async def test_a_relay_in_a_thread_names_its_problem_and_goes_on_when_that_is_go
         await until(lambda: FIRST_STATE in caplog.text, "the remedy is logged")
         sql.execute(FIRST_STATE)
         await until(lambda: published(bus) == [1], "the row is published")
+
+
+@only_sqlite
+async def test_rows_wait_while_their_app_is_disabled_or_above_its_rate(url, sql, database, caplog):
+    app = App(id="shop", key="key", secret="secret", prefix=b"shop:", data_max=1, events_per_second=3, is_enabled=False)
+    send(sql, *range(100, 105))
+    async with serving(app) as served:
+        node, bus_url = served.cluster.nodes[1], f"redis://127.0.0.1:{await served.cluster.listen(1)}"
+        relay = Relay(url, bus_url, app="shop")
+        relay.start()
+        try:
+            await until(lambda: "app shop: this app is disabled" in caplog.text, "the problem is logged")
+            assert database.count_waiting() == 5
+            node.take(node.engine.pusher.configure, [replace(app, is_enabled=True)])
+            await until(lambda: not database.count_waiting(), "the rows are published")
+        finally:
+            await asyncio.to_thread(relay.stop)
+        async with riverbus.connect(bus_url) as bus:
+            found = [json.loads(message.payload) for message in await bus.history("shop:orders")]
+    assert [each["data"] for each in found] == list(range(100, 105))
+    assert max(Counter(each["outbox_row"].partition(":")[0] for each in found).values()) == 3
 
 
 @only_sqlite

@@ -25,7 +25,7 @@ from riverbus.client.connection import Connection, encode_command, reply_error
 from riverbus.client.dialer import Dialer
 from riverbus.client.history import is_too_large, smaller_count
 from riverbus.client.values import ConnectionLost, Refused, id_from_bytes
-from riverbus.messages import ID_MIN, BusError, MessageId
+from riverbus.messages import ID_MIN, OF_APP, BusError, MessageId
 
 REDIS, RIVERBUS = SIDES = (0, 1)
 READ_COUNT = 256  # entries of each stream that are read and copied together
@@ -158,6 +158,7 @@ class Streams:
         self.attempted = asyncio.Event()  # the first attempt to connect has succeeded or failed
         self.news_at = float("-inf")  # when an entry came from Redis
         self._is_cluster = False
+        self._over_quota: set[bytes] = set()  # refused streams that are tried again, as their apps may get room
         self._streams: dict[bytes, Stream] = {}
         self._servers: list[Connection] = []  # for commands that are answered at once
 
@@ -248,7 +249,7 @@ class Streams:
                     cursor, keys = await self._call(side, *scan)
                     found[side].update(keys)
                     for key in keys:
-                        if key not in self._streams and key not in self.refused:
+                        if key not in self._streams and (key not in self.refused or key in self._over_quota):
                             await self._begin(key)
                     if cursor == b"0":
                         break
@@ -341,9 +342,19 @@ class Streams:
         for key, entries in (due | (found or {})).items():
             try:
                 await self._copy(key, streams[key], source, entries)
-            except Refused as error:
+            except BusError as error:
+                if OF_APP in str(error):  # also within EXECABORT
+                    self._over_quota.add(key)
+                elif isinstance(error, Refused):
+                    self._over_quota.discard(key)
+                else:
+                    raise
                 self.refused[key] = str(error)
                 self._streams.pop(key, None)
+            else:
+                if key in self._over_quota and key in self._streams and source == REDIS and entries:
+                    self._over_quota.remove(key)
+                    del self.refused[key]
 
     async def _copy(self, key: bytes, stream: Stream, source: int, entries: list[Entry]) -> None:
         target = 1 - source

@@ -158,6 +158,9 @@ class RateLimited(Overloaded):
     """The app has exceeded its `events_per_second`. A web application should respond with status 429."""
 
 
+OF_APP = "OOM app "  # begins each refusal for an app's `storage` or share
+
+
 def names_app(error: BusError) -> bool:
     """True if an app's own limit or share has caused the error, so that the bus is healthy for all other apps."""
     return error.reason.startswith("app ")

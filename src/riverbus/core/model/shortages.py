@@ -5,11 +5,11 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import NamedTuple
 
+from riverbus.messages import OF_APP as OF_APP
 from riverbus.messages import ErrorReply
 
 OUT_OF_MEMORY = ErrorReply("OOM command not allowed when used memory > 'limits.retained'.")
 STORED_FULL = ErrorReply("OOM command not allowed when the history on disk > 'limits.stored'.")
-OF_APP = "OOM app "  # begins each refusal that names an app
 
 
 class Lack(StrEnum):

@@ -67,7 +67,7 @@ _TAIL = """\
 # client_events_per_second = 10  # rate limit for each client's events; 0 means no limit
 # open_history = ["presence-room.*"]  # private and presence channels whose subscribers may also read events from
 #                        # before they subscribed; each entry is a name, or a prefix followed by *; none if omitted
-# events_per_second = 0  # rate limit for events from backends, per node; 0 means no limit
+# events_per_second = 0  # rate limit for events, stream writes and joins, per node; 0 means no limit
 # connections = 0        # maximum number of connections per node; 0 means no limit
 # connections_per_second = 0  # rate limit for new connections from one address, per node; 0 means no limit
 # data = "10KiB"         # maximum size of an event
