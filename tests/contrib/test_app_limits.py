@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 import pytest
@@ -142,9 +142,9 @@ async def test_an_app_at_its_storage_limit_is_named_on_every_route_and_the_node_
         backend, engine = served.backends[0], served.cluster.nodes[1].engine
         assert engine is not None
         await until(lambda: "shop" in engine.shards[0].store.accounts.tenants.by_id, "the app is a tenant")
-        filling = [bus.execute("XADD", "shop:chat", "*", "f", "x" * KIB) for _ in range(100)]
-        *_, refusal = await asyncio.gather(*filling, return_exceptions=True)
-        assert isinstance(refusal, riverbus.OutOfMemory)
+        with suppress(riverbus.OutOfMemory):
+            for _ in range(100):
+                await bus.execute("XADD", "shop:chat", "*", "f", "x" * KIB)
         with pytest.raises(riverbus.OutOfMemory, match="app shop"):
             await APP.trigger(bus, "chat", "news", "x" * 5 * KIB)
         large = {**EVENT, "data": "x" * 5 * KIB}

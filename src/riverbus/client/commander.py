@@ -267,23 +267,34 @@ class Commander:
                             await backoff.wait()
                         failure = error
         except TimeoutError:
-            if answer is not None and answer.cancelled():  # the timeout has cancelled it
-                kind = Unreachable if retry is Retry.READ else OutcomeUnknown
-                before = "" if failure is None else f"; the try before: {reason_of(failure)}"
-                raise kind(f"there was no answer within the deadline of {patience_s:g} s{before}") from None
-            if answer is not None:  # it may have come in the same turn as the deadline
-                if (failure := cast(Exception | None, answer.exception())) is None:
-                    return answer.result()
-                may_be_done = may_be_done or (retry is not Retry.READ and _may_be_done(failure))
-            if may_be_done:
-                raise _unknown(failure or self._unreachable()) from None
-            if isinstance(failure, BusError):
-                raise failure from None
-            raise self._unreachable() from None
+            return self._at_deadline(retry, patience_s, answer, failure, may_be_done)
         except Unreachable as error:
             if may_be_done:
                 raise _unknown(error) from None
             raise
+
+    def _at_deadline(
+        self,
+        retry: Retry,
+        patience_s: float,
+        answer: asyncio.Future[Any] | None,
+        failure: Exception | None,
+        may_be_done: bool,
+    ) -> Any:
+        """Returns the last try's reply if it has just arrived. Otherwise, raises the error that sums up all tries."""
+        if answer is not None and answer.cancelled():  # the timeout has cancelled it
+            kind = Unreachable if retry is Retry.READ else OutcomeUnknown
+            before = "" if failure is None else f"; the try before: {reason_of(failure)}"
+            raise kind(f"there was no answer within the deadline of {patience_s:g} s{before}") from None
+        if answer is not None:  # it may have come in the same turn as the deadline
+            if (failure := cast(Exception | None, answer.exception())) is None:
+                return answer.result()
+            may_be_done = may_be_done or (retry is not Retry.READ and _may_be_done(failure))
+        if may_be_done:
+            raise _unknown(failure or self._unreachable()) from None
+        if isinstance(failure, BusError):
+            raise failure from None
+        raise self._unreachable() from None
 
     def on_answered(self, connection: Connection) -> None:
         """A command has had a reply that is no error."""

@@ -328,6 +328,7 @@ def test_the_log_keeps_no_ever_longer_list_of_a_page_that_always_comes_back_with
     for number in range(10):
         let(node, page)
         page.channels = (f"other-{number}",)
+        node.advance(0.2)  # faster reconnects would be delayed
         page.cut()
     let(node, page)
     [place] = node.machines[0].keyspace.tables.web_clients.offsets.values()

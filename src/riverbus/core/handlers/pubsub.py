@@ -26,7 +26,6 @@ from riverbus.core.handlers.resuming import resume
 from riverbus.core.loop.steps import NOTHING, Steps, Task
 from riverbus.core.model import refusals
 from riverbus.core.model.rules import NONE
-from riverbus.core.sessions import triggers
 from riverbus.core.sessions.sequencing import FREE
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.transaction import SUBSCRIPTION_CHANGES, QueuedTransaction
@@ -63,10 +62,6 @@ def publish(session: Session, command: commands.Publish) -> Reply:
             session.note_error(one, reply)
             session.pipeline.answer(reply)
     return NOTHING
-
-
-def trigger(session: Session, command: commands.Trigger) -> Reply:
-    return triggers.submit(session, command)
 
 
 def subscribe(session: Session, command: commands.Subscribe) -> Reply:

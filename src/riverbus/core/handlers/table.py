@@ -31,6 +31,7 @@ from riverbus.core.handlers import (
     tails,
     topology,
     transactions,
+    triggers,
     users,
     writers,
 )
@@ -44,6 +45,7 @@ FAMILIES = (
     connection,
     server,
     pubsub,
+    triggers,
     channels,
     client_list,
     streams,

@@ -13,9 +13,9 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
+from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.model.counters import EVENT_LARGE, EVENTS_FAST
 from riverbus.core.pusher.shared_limits import Rates
-from riverbus.core.sessions.session import Session
 from riverbus.messages import ErrorReply
 from riverbus.messages.pusher import App, Event, decode_json, is_target
 from riverbus.messages.refusals import Cause, Reason
@@ -53,7 +53,7 @@ class EventGate:
         return True
 
     def admit_trigger(
-        self, session: Session, channel: bytes, payloads: Sequence[bytes]
+        self, session: Subscriber, channel: bytes, payloads: Sequence[bytes]
     ) -> tuple[int, ErrorReply | None]:
         """Returns how many of a trigger's first events are admitted, and the error for the remaining events."""
         app, count = self._app_of(channel), len(payloads)
@@ -74,18 +74,18 @@ class EventGate:
         self._rates.count(app.id, admitted, now)
         return admitted, None if admitted == count else self._refuse(session, app, too_fast(app), count - admitted)
 
-    def refusal_of_stream_write(self, session: Session, key: bytes) -> ErrorReply | None:
+    def refusal_of_stream_write(self, session: Subscriber, key: bytes) -> ErrorReply | None:
         """Counts a writer's request as one event, as over HTTP, or returns the error that refuses it."""
         return self._refusal(session, self._app_of_stream(key), 1)
 
-    def refusal_of_outbox(self, session: Session, outbox: bytes, rows: int) -> ErrorReply | None:
+    def refusal_of_outbox(self, session: Subscriber, outbox: bytes, rows: int) -> ErrorReply | None:
         """Counts the rows of an outbox's batch, or returns the error that makes its relay send the batch again later.
 
         `data` does not apply, because the application has already committed the rows.
         """
         return self._refusal(session, self._app_of(outbox), rows)
 
-    def _refusal(self, session: Session, app: App | None, count: int) -> ErrorReply | None:
+    def _refusal(self, session: Subscriber, app: App | None, count: int) -> ErrorReply | None:
         if app is None:
             return None
         if not app.is_enabled:
@@ -94,7 +94,7 @@ class EventGate:
             return self._refuse(session, app, too_fast(app), count)
         return None
 
-    def _refuse(self, session: Session, app: App, reason: Reason, count: int) -> ErrorReply:
+    def _refuse(self, session: Subscriber, app: App, reason: Reason, count: int) -> ErrorReply:
         """Records that `count` events of an app were refused, and returns the error. Every refusal passes here."""
         if count and reason.cause in _DROP_REASONS:
             session.counters.drop(_DROP_REASONS[reason.cause], session.label)

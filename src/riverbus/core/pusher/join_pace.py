@@ -17,29 +17,18 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 from math import ceil
-from typing import TYPE_CHECKING
 
 from riverbus.core.loop.steps import Task
+from riverbus.core.pusher.session import DelayedJoin, WebSession
 from riverbus.core.pusher.shared_limits import Rates
 from riverbus.core.sessions.registry import Registry
 from riverbus.messages.pusher import App
 
-if TYPE_CHECKING:
-    from riverbus.core.pusher.session import WebSession
-
 _POLL_S = 0.05
 _START_US = 200
 _CLIENT_PART = 10  # of the app's rate
-
-
-@dataclass(slots=True)
-class DelayedJoin:
-    start: Callable[[], None]
-    new_member: bytes  # empty if the join does not count toward the app's rate
-    has_passed_pace: bool = False
 
 
 def pace_of(app: App) -> float:

@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from riverbus.core.access.tokens import Tokens
     from riverbus.core.ports.interfaces import Backend, Done
     from riverbus.core.pusher.debug_log import DebugLog
-    from riverbus.core.pusher.join_pace import JoinPace
     from riverbus.core.pusher.keepalives import Keepalives
     from riverbus.core.pusher.session import WebSession
     from riverbus.core.pusher.user_connections import AccessHolders
@@ -99,6 +98,16 @@ class MessageGate(Protocol):
         """True if it keeps the message, and passes it to `WebSession.handle_one` later."""
 
 
+class JoinGate(Protocol):
+    """Delays what clients repeat too often. core/pusher/join_pace.py implements this."""
+
+    def delays(
+        self, session: WebSession, channel: bytes, start: Callable[[], None], new_member: bytes = b""
+    ) -> bool: ...
+
+    def after_pace(self, session: WebSession, name: bytes, start: Callable[[], None]) -> None: ...
+
+
 class WebSessions(Protocol):
     """What a web client's session needs from the Pusher service. core/pusher/service.py implements this."""
 
@@ -107,13 +116,15 @@ class WebSessions(Protocol):
     debug: DebugLog
     handlers: Handlers
     holders: AccessHolders
-    join_pace: JoinPace
     keepalives: Keepalives
     tokens: Tokens
     traffic: defaultdict[str, AppTraffic]
 
     @property
     def token_waits(self) -> MessageGate: ...
+
+    @property
+    def join_pace(self) -> JoinGate: ...
 
     def forget(self, session: WebSession) -> None: ...
 

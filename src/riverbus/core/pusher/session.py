@@ -11,6 +11,7 @@ contains a ping frame every WEB_PING_SPACING_BYTES, which a slow client answers 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
 
@@ -22,7 +23,6 @@ from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import CLIENT_KILLED
 from riverbus.core.ports.interfaces import Output
 from riverbus.core.pusher.drop_reasons import drop_reason_of
-from riverbus.core.pusher.join_pace import DelayedJoin
 from riverbus.core.pusher.ports import AppTraffic, OriginCheck, WebEncoder, WebSessions
 from riverbus.core.pusher.shared_limits import NOTHING
 from riverbus.core.pusher.signatures import signer_of
@@ -47,6 +47,15 @@ class Past(NamedTuple):
 
     recent: list[Message]  # the events that decide where it starts, newest first
     is_rolled_back: bool  # the history lacks the client's witness (see `Join`)
+
+
+@dataclass(slots=True)
+class DelayedJoin:
+    """An authorized subscription that waits for a rate (join_pace.py)."""
+
+    start: Callable[[], None]
+    new_member: bytes  # empty if the join does not count toward the app's rate
+    has_passed_pace: bool = False
 
 
 class WebSession(Subscriber):

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from riverbus.commands import (
     FACTS,
@@ -29,14 +29,11 @@ from riverbus.commands import (
 from riverbus.core.access.rules import User
 from riverbus.core.access.users import Users
 from riverbus.core.delivery.durable.names import DurableNames
-from riverbus.core.delivery.subscriber import Delivery
+from riverbus.core.delivery.subscriber import Delivery, Subscriber
 from riverbus.core.ports.results import AppliedEntry, BatchResult, Event
 from riverbus.core.sessions.settings import NodeSettings
 from riverbus.messages import PUBLISH, ErrorReply
 from riverbus.messages.pusher import App
-
-if TYPE_CHECKING:
-    from riverbus.core.sessions.session import Session
 
 _FOLLOWED = frozenset(kind for kind, facts in FACTS.items() if facts.is_followed)
 
@@ -55,12 +52,12 @@ class AppGate(Protocol):
     def passes_whole(self, channel: bytes, payloads: Sequence[bytes], now: float) -> bool: ...
 
     def admit_trigger(
-        self, session: Session, channel: bytes, payloads: Sequence[bytes]
+        self, session: Subscriber, channel: bytes, payloads: Sequence[bytes]
     ) -> tuple[int, ErrorReply | None]: ...
 
-    def refusal_of_stream_write(self, session: Session, key: bytes) -> ErrorReply | None: ...
+    def refusal_of_stream_write(self, session: Subscriber, key: bytes) -> ErrorReply | None: ...
 
-    def refusal_of_outbox(self, session: Session, outbox: bytes, rows: int) -> ErrorReply | None: ...
+    def refusal_of_outbox(self, session: Subscriber, outbox: bytes, rows: int) -> ErrorReply | None: ...
 
 
 class WebClients(Protocol):

@@ -79,9 +79,8 @@ from riverbus.core.sessions.long_replies import CHUNK_BYTES, BoundedEncoder, Lon
 from riverbus.core.sessions.message_barrier import MAY_NEED_BARRIER, MessageBarrier, needs_barrier
 from riverbus.core.sessions.sequencing import MAY_OPEN, Sequencing, count_without_sequence
 from riverbus.core.sessions.transaction import Execution, may_write, names_of_exec, refuse
-from riverbus.core.sessions.triggers import start_triggers
 from riverbus.core.sessions.work_window import WorkWindow
-from riverbus.core.sessions.writing import start_batch
+from riverbus.core.sessions.writing import start_batch, start_triggers
 from riverbus.messages import BusError, Couples, ErrorReply, Members, Push, Reply, Several
 
 if TYPE_CHECKING:

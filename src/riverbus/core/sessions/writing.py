@@ -22,10 +22,12 @@ from riverbus._native import size_of
 from riverbus.commands import (
     Command,
     Order,
+    Trigger,
     XAdd,
     XTrim,
     count_of,
     in_database,
+    is_plain,
     keys_of,
     name_of,
 )
@@ -33,7 +35,7 @@ from riverbus.core.delivery.replies import PendingReply, error_reply
 from riverbus.core.loop.steps import NOTHING, Task
 from riverbus.core.model.counters import MEMORY_UNCONFIRMED, Counters
 from riverbus.core.model.rules import MEMORY, QUORUM
-from riverbus.core.ports.writes import Result, Write, ack_of
+from riverbus.core.ports.writes import Result, Write, ack_of, payloads_of
 from riverbus.core.sessions import stored_rights
 from riverbus.core.sessions.long_replies import KeyFetcher
 from riverbus.messages import BusError, ErrorReply, Reply, Several
@@ -94,6 +96,27 @@ def start_batch(session: Session, command: Command, behind: Sequence[Command], a
     writes = session.registry.connections.plain_writes(command, behind, at)
     left = start_all(session.registry, [session] * len(writes), writes)
     return len(writes) - len(left.get(session, ()))
+
+
+def start_triggers(session: Session, first: Trigger, behind: Sequence[Command], at: int) -> int:
+    """Submits `first` and the triggers from `behind[at]` on, as far as nothing refuses them. Returns their number."""
+    pusher, now = session.registry.applied.web_clients, session.backend.time()
+    end = min(len(behind), at + limits.BATCH_COMMANDS_MAX - 1)
+    writes: list[Command] = []
+    command: Command | None = first
+    while type(command) is Trigger:
+        channel, write = command
+        is_allowed = session.rights is None or is_allowed_now(session, write)
+        if not is_allowed or not is_plain(write) or admit(session, write) is None:
+            break
+        if pusher is not None and not pusher.gate.passes_whole(channel, payloads_of(write), now):
+            break
+        writes.append(write)
+        command = behind[at] if at < end else None
+        at += 1
+    if writes:
+        start_all(session.registry, [session] * len(writes), writes)
+    return len(writes)
 
 
 def start_all(registry: Registry, writers: list[Session], writes: list[Command]) -> dict[Session, list[Command]]:
