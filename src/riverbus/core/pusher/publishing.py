@@ -226,10 +226,12 @@ def _error_of(results: Sequence[Result]) -> BusError | None:
         return None
     errors = [error_of(each) for each in results if isinstance(each, BusError | ErrorReply)]
     is_known = not any(isinstance(each, OutcomeUnknown) for each in errors)
-    is_of_app = all(map(names_app, errors))
     if is_known and len(errors) == len(results):
-        return errors[0] if is_of_app else error if isinstance(error, BusError) else NotAccepted(error.text)
-    return PartlyRefused(str(errors[0])) if is_of_app else OutcomeUnknown("some of its channels may have it")
+        is_typed = isinstance(error, BusError) or isinstance(error_of(error), NotAccepted)
+        return error_of(error) if is_typed else NotAccepted(str(error_of(error)))
+    if all(map(names_app, errors)):
+        return PartlyRefused(str(errors[0]))
+    return OutcomeUnknown("some of its channels may have it")
 
 
 def _id_of(result: Result) -> bytes:
