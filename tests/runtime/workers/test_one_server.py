@@ -6,6 +6,7 @@ import asyncio
 import json
 import time
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from itertools import batched
 from pathlib import Path
 
@@ -13,6 +14,7 @@ import pytest
 import pytest_asyncio
 
 from riverbus.conformance.pusher.site import WebClient
+from riverbus.conformance.redis.server import Refused
 from tests.kit.cluster import Node, running
 from tests.kit.half_close import half_closed
 from tests.kit.waiting import until
@@ -143,9 +145,11 @@ async def test_an_apps_rates_are_the_servers(clients: Clients) -> None:
     codes = [(await backend.post("/events", event)).status_code for backend in backends]
     assert 3 <= codes.count(200) <= 3 * (1 + int(time.monotonic() - began))
     prefix = dict(batched(clients.redis()("BUS.APP", 4), 2, strict=True))["prefix"]
-    replies = [clients.redis()("BUS.PUBLISH", f"{prefix}b", "c", "EVENT") for _ in range(8)]
-    refused = sum("BUSY app 4 may make 3 events" in str(reply) for reply in replies)
-    assert codes.count(200) + len(replies) - refused <= 3 * (1 + int(time.monotonic() - began))
+    triggered = []
+    for _ in range(8):
+        with suppress(Refused):
+            triggered.append(clients.redis()("BUS.PUBLISH", f"{prefix}b", "c", "EVENT"))
+    assert codes.count(200) + len(triggered) <= 3 * (1 + int(time.monotonic() - began))
 
 
 async def test_a_user_waits_at_one_worker_for_what_it_has_sent_to_another(clients: Clients) -> None:
