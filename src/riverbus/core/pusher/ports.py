@@ -97,6 +97,16 @@ class MessageGate(Protocol):
         """True if it keeps the message, and passes it to `WebSession.handle_one` later."""
 
 
+class JoinGate(Protocol):
+    """Delays what clients repeat too often. core/pusher/join_pace.py implements this."""
+
+    def delays(
+        self, session: WebSession, channel: bytes, start: Callable[[], None], new_member: bytes = b""
+    ) -> bool: ...
+
+    def after_pace(self, session: WebSession, name: bytes, start: Callable[[], None]) -> None: ...
+
+
 class WebSessions(Protocol):
     """What a web client's session needs from the Pusher service. core/pusher/service.py implements this."""
 
@@ -111,6 +121,9 @@ class WebSessions(Protocol):
 
     @property
     def token_waits(self) -> MessageGate: ...
+
+    @property
+    def join_pace(self) -> JoinGate: ...
 
     def forget(self, session: WebSession) -> None: ...
 
