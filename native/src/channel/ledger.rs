@@ -132,8 +132,8 @@ impl Ledger {
         self.accounts[number].keys += bytes;
     }
 
-    /// A draft's ledger has no owners, and does not know which names have a cap.
+    /// A draft's ledger has no owners. During a recount, a stream's key and its log may be in different accounts.
     pub fn may_have_cap(&self, name: &[u8], on_disk: bool) -> bool {
-        self.has_caps && (self.owners.is_none() || self.account_of(name, on_disk).cap > 0)
+        self.has_caps && (self.owners.is_none() || self.cursor < PARTITIONS || self.account_of(name, on_disk).cap > 0)
     }
 }

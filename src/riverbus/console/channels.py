@@ -204,7 +204,7 @@ def _described(registry: Registry, name: bytes) -> dict[str, object]:
         "is_on_disk": channel is not None and channel.is_on_disk,
         "added": 0 if channel is None else channel.added,
         "last_id": str(machine.last_id(machine.shown_log(name))),
-        "rule": msgspec.structs.asdict(rule)
+        "rule": {name: value for name, value in msgspec.structs.asdict(rule).items() if name != "omitted"}
         | {"streams": rule.streams_at(machine.level), "storage": rule.storage or None},
         "groups": [worded(group) for group in groups] if isinstance(groups, list) else [],
     }

@@ -155,6 +155,8 @@ def test_idle_apps_cost_a_second_of_a_node_and_its_gateway_nothing() -> None:
             app = App(id=str(number), key=str(number), secret="s", prefix=b"%d:" % number, webhooks=(Webhook(url="u"),))
             home.engine.view.apps.put(app.id, app.key, msgspec.json.encode(app))
         put(home, replace(SHOP, webhooks=(Webhook(url="u"),)))
+        home.advance(0.5)  # the shard learns of its tenants
+        assert len(home.engine.shards[0].store.accounts.tenants.by_id) >= count
         with Work() as work:
             home.advance(1.5)
         return work.lines

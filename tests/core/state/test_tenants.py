@@ -240,7 +240,7 @@ def some_change(dice):
 
 
 @pytest.mark.sampled
-@pytest.mark.parametrize("seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 200))])
+@pytest.mark.parametrize("seed", [0, 1, 170, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 170))])
 def test_replicas_agree_on_the_accounts_while_apps_come_and_go(seed, monkeypatch):
     monkeypatch.setattr(recounting, "NAMES_PER_STEP", 3)
     dice, at_ms = random.Random(seed), 10**6

@@ -9,6 +9,7 @@ A removed app stays a tenant for as long as it stores data. Otherwise that data 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from math import inf
 
 from riverbus.commands import Tenant, TenantsChange
 from riverbus.core.consensus.config_agreement import ConfigAgreement
@@ -48,13 +49,14 @@ class TenantKeeper:
         last_basis, due_at = self._reviewed.get(shard.number, (None, 0.0))
         if basis == last_basis and now < due_at:
             return
-        self._reviewed[shard.number] = basis, now + _REVIEW_S
-        change = TenantsChange() if accounts.is_recounting else self._change_for(accounts)
-        if accounts.is_recounting or change.put or change.dropped:
+        change, has_removed_apps = (TenantsChange(), False) if accounts.is_recounting else self._change_for(accounts)
+        is_needed = accounts.is_recounting or change != TenantsChange()
+        self._reviewed[shard.number] = basis, now + _REVIEW_S if is_needed or has_removed_apps else inf
+        if is_needed:
             shard.propose(change)
 
-    def _change_for(self, accounts: Accounts) -> TenantsChange:
-        """Returns the difference between the shard's tenants and the apps."""
+    def _change_for(self, accounts: Accounts) -> tuple[TenantsChange, bool]:
+        """Returns the difference between the shard's tenants and the apps, and whether a removed app may expire."""
         present = accounts.tenants.by_id
         configured = self._agreement.apps
         wanted = {app.id: tenant_of(app) for app in self._apps.added}
@@ -66,11 +68,11 @@ class TenantKeeper:
         put = tuple(tenant for tenant in in_shard if present.get(tenant.app_id) != tenant)
         left = [tenant for tenant in present.values() if tenant.app_id not in wanted]
         if not left or configured is None:
-            return TenantsChange(put)
+            return TenantsChange(put), False
         taken = {prefix for tenant in wanted.values() for prefix in tenant.prefixes}
         usage = accounts.usage()
 
         def is_needed(tenant: Tenant) -> bool:
             return tenant.app_id in usage and taken.isdisjoint(tenant.prefixes)
 
-        return TenantsChange(put, tuple(tenant.app_id for tenant in left if not is_needed(tenant)))
+        return TenantsChange(put, tuple(tenant.app_id for tenant in left if not is_needed(tenant))), True

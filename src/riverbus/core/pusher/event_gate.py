@@ -96,6 +96,8 @@ class EventGate:
 
     def _refuse(self, session: Subscriber, app: App, reason: Reason, count: int) -> ErrorReply:
         """Records that `count` events of an app were refused, and returns the error. Every refusal passes here."""
+        if count:
+            session.counters.apps.count_refusal(app.id, reason, count)
         if count and reason.cause in _DROP_REASONS:
             session.counters.drop(_DROP_REASONS[reason.cause], session.label)
         if reason.cause is Cause.EVENTS_TOO_FAST:

@@ -16,7 +16,7 @@ from riverbus.core.model.levels import APART_BY_DEFAULT
 from riverbus.core.model.rules import APART, DISK, MEMORY, UNLIMITED
 from riverbus.core.model.shortages import Lack, Shortage
 from riverbus.core.model.slots import PARTITIONS
-from riverbus.core.state.accounts import Accounts, Usage
+from riverbus.core.state.accounts import Accounts, Stored
 from riverbus.core.state.channels.windows import RestoreGaps, Window
 from riverbus.messages import ErrorReply, MessageId
 
@@ -222,7 +222,7 @@ class BaseStore(ChannelStore, ABC):
 
     @property
     @abstractmethod
-    def growth(self) -> Usage:
+    def growth(self) -> Stored:
         """What has been written here, but is not in `accounts`."""
 
     @property
