@@ -9,8 +9,9 @@ from riverbus import commands as c
 from riverbus import limits
 from riverbus.core.model.levels import KEPT_KEYS, LEVEL
 from riverbus.core.model.rules import Rules
+from riverbus.core.model.shortages import TOO_MANY_KEYS
 from riverbus.core.state.backup import slices_of
-from riverbus.core.state.idempotency.kept_keys import CHUNK_KEYS, TOO_MANY_KEYS, KeptKey, KeptKeys
+from riverbus.core.state.idempotency.kept_keys import CHUNK_KEYS, KeptKey, KeptKeys
 from riverbus.core.state.idempotency.keys import PUBLISH_KEY_COST
 from tests.core.state.shard import FOREVER, Shard
 from tests.core.state.test_lasting_producers import restart, write_each

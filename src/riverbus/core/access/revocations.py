@@ -35,6 +35,7 @@ _NEWEST_ROWS = 16  # they stand for a copy. One is too few, because its user may
 NEVER_S = 2**53  # the second of a permanent row, which never comes
 _REAUTHORIZE_US = int(limits.REAUTHORIZE_S * 1e6)
 _LONG_TERM = "+"
+UNDATED_URLS = "~"  # marks the app id of the rows that reject signed URLs without a time of issue
 _LONG_TERM_S = limits.PROVIDER_TTL_S_MAX - limits.TOKEN_TTL_S_MAX
 ROW_COST = 350  # the memory of a row without its names
 
@@ -99,10 +100,13 @@ class Revocations:
     def has_room(self, row: Revocation, budget: int) -> bool:
         return len(self) < limits.REVOCATIONS_MIN or self.memory < budget or _key_of(row) in self._seconds
 
-    def has_reserve_for(self, app_id: str, budget: int) -> bool:
-        """True if an app may add a row although the table is full."""
-        capacity = max(budget, self.memory * limits.REVOCATIONS_MIN // len(self))
-        return self._shares.has_room(app_id, capacity, limits.REVOCATIONS_SHARE_OF_FREE)
+    def capacity(self, budget: int) -> int:
+        """Returns the memory at which the table is full, if further rows are of the average size. It must have rows."""
+        return max(budget, self.memory * limits.REVOCATIONS_MIN // len(self))
+
+    def held_under(self, row_ids: Iterable[str]) -> int:
+        """Returns the memory of the rows that have one of these values as their app id."""
+        return sum(map(self._shares.held_by, row_ids))
 
     def merge(self, rows: Iterable[Row]) -> None:
         """Adds rows. Of two for the same user and scope, the higher stamp stays, and the later second of a step."""
@@ -239,6 +243,11 @@ def long_term(app_id: str, second: int) -> tuple[str, int]:
 def derived_id(mark: str, app_id: str) -> str:
     """Returns an id for further rows of an app. No app has this id."""
     return mark + blake2b(app_id.encode(), digest_size=8).hexdigest()  # an id may leave no room for a mark
+
+
+def row_ids_of(app_id: str) -> tuple[str, ...]:
+    """Returns all ids under which an app can have rows."""
+    return app_id, derived_id(_LONG_TERM, app_id), derived_id(UNDATED_URLS, app_id)
 
 
 def _key_of(row: Revocation) -> _Key:

@@ -16,7 +16,7 @@ def runs_of(numbers: Sequence[int]) -> list[range]:
 
 
 class NumberRuns:
-    """A set of numbers to which higher ones are added. A queue without gaps needs only one `range`."""
+    """A set of numbers to which mostly higher ones are added. A queue without gaps needs only one `range`."""
 
     def __init__(self) -> None:
         self._newest = range(0)
@@ -30,9 +30,11 @@ class NumberRuns:
         return self._older.first()[1] if self._older else self._newest.start
 
     def add(self, run: range) -> None:
-        """Adds numbers that are higher than all that were added before."""
-        assert run.start >= self._newest.stop
-        if run.start == self._newest.stop:
+        """Adds numbers that are higher than all that were added before, or any single number that the set lacks."""
+        if run.start < self._newest.stop:
+            assert run.stop <= self._newest.start
+            self._store(run)
+        elif run.start == self._newest.stop:
             self._newest = range(self._newest.start, run.stop)
         else:
             self._store(self._newest)
@@ -40,14 +42,15 @@ class NumberRuns:
 
     def remove(self, run: range) -> None:
         """Removes numbers, which must all be in the set."""
-        if run.start in self._newest:
-            self._store(range(self._newest.start, run.start))
-            self._newest = range(run.stop, self._newest.stop)
-        else:
-            stop, start = next(self._older.starting_at(run.stop))
+        while run and run.start not in self._newest:  # numbers that were added out of order are in separate runs
+            stop, start = next(self._older.starting_at(run.start + 1))
             self._older.remove((stop, start))
             self._store(range(start, run.start))
             self._store(range(run.stop, stop))
+            run = range(stop, run.stop)
+        if run:
+            self._store(range(self._newest.start, run.start))
+            self._newest = range(run.stop, self._newest.stop)
 
     def _store(self, run: range) -> None:
         if run:

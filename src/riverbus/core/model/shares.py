@@ -1,21 +1,19 @@
-"""Prevents one tenant (an app or a user) from exhausting a table or resource that all tenants share (decision 58).
+"""Prevents one tenant (model/tenants.py) from exhausting a resource that all tenants share (decision 58).
 
-For a resource that rejects requests when it is full, a tenant's quota is a multiple of the capacity that is still free.
-For example, with a multiple of 3, a single tenant can fill three quarters of the resource. Some capacity therefore
-always remains, however many tenants there are. The rule needs no list of tenants, which replicas do not have.
+There is one rule: when a resource runs short, the tenant that uses the most of it is trimmed or refused first, and a
+tenant that uses less than an equal share is never affected. Until the resource is full, any tenant may take all of it.
 
-If a single app must be able to reach the full limit, a *reserve* of `limit / multiple` beyond the limit also counts as
-free capacity.
+For example, two apps and the names outside them share a limit of 9,000 rows. The first app takes all 9,000, and is then
+refused. The second app can still add its equal share of 3,000 rows. With 1,000 apps an equal share would be only 8
+rows, so a margin of one eighth above the limit lets the second app add about 560 (`spare`).
 
-A resource that evicts when it is full evicts from the app that currently uses the most.
-
-Both policies are computed from current usage, so they add no stored state.
+The rule is computed from current usage and uses only integers, so all replicas reach the same decision.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Hashable, Sequence
+from collections.abc import Hashable, Iterable, Sequence
 
 from riverbus.core.model.ordered import SortedKeys
 from riverbus.core.model.runs import NumberRuns
@@ -84,6 +82,13 @@ class Shares:
     def held_by(self, tenant: Hashable) -> int:
         return self._held.get(tenant, 0)
 
+    def matches(self, rows: Iterable[tuple[Hashable, int]]) -> bool:
+        """True if the counts are those of these rows, each of which is a tenant and a size. For invariants."""
+        counted = Shares()
+        for tenant, size in rows:
+            counted.add(tenant, size)
+        return counted._held == self._held
+
     def has_room(self, tenant: Hashable, limit: int, multiple: int, uncounted: int = 0) -> bool:
         """True if a tenant may take more of a limit and its reserve. `uncounted` is in use too, by anyone."""
         # Both are scaled by `multiple`, so that the reserve is an integer: replicas must agree.
@@ -102,7 +107,7 @@ class EvictionOrder:
         self.memory = 0
 
     def add(self, app: str, run: range, size: int) -> None:
-        """Adds the newest rows. `size` is their total."""
+        """Adds the newest rows, or a single older row. `size` is their total."""
         if app not in self._numbers:
             self._numbers[app] = NumberRuns()
         self._numbers[app].add(run)
@@ -120,6 +125,14 @@ class EvictionOrder:
         self.count -= len(run)
         self.memory -= size
 
+    def held_by(self, app: str) -> int:
+        """Returns the total size of an app's rows."""
+        return -(self._sizes.find(app) or 0)
+
+    def largest(self) -> str:
+        """Returns the app that holds the most. There must be one."""
+        return self._sizes.first()
+
     def oldest(self) -> int:
         """Returns the number of the oldest row. There must be one."""
         return min(map(NumberRuns.first, self._numbers.values()))
@@ -130,4 +143,4 @@ class EvictionOrder:
 
     def oldest_of_largest(self) -> int:
         """Returns the number of the oldest row of the app that holds the most. There must be one."""
-        return self._numbers[self._sizes.first()].first()
+        return self._numbers[self.largest()].first()

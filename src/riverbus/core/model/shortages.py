@@ -1,4 +1,4 @@
-"""Defines the errors for writes that find no room in memory, on disk, or within their app's `storage`."""
+"""Defines the errors for writes that find no room in memory, on disk, in a table, or within their app's `storage`."""
 
 from __future__ import annotations
 
@@ -9,6 +9,10 @@ from riverbus.messages import ErrorReply
 
 OUT_OF_MEMORY = ErrorReply("OOM command not allowed when used memory > 'limits.retained'.")
 STORED_FULL = ErrorReply("OOM command not allowed when the history on disk > 'limits.stored'.")
+TOO_MANY_KEYS = ErrorReply(
+    "OOM the idempotency keys of recent publishes fill their memory: nothing was published, try again when some expire"
+)
+TOO_MANY_PRODUCERS = ErrorReply("ERR too many producers within the idempotency window: reuse their names")
 OF_APP = "OOM app "  # begins each refusal that names an app
 
 
@@ -18,13 +22,23 @@ class Lack(StrEnum):
     MEMORY = "memory"
     DISK = "disk"
     STORAGE = "storage"
+    IDEMPOTENCY_KEYS = "idempotency_keys"
+    PRODUCERS = "producers"
+    REVOCATIONS = "revocations"
 
 
 _LACKS = {
     Lack.MEMORY: "has used up its share of the cluster's memory (limits.retained)",
     Lack.DISK: "has used up its share of the cluster's disk (limits.stored)",
     Lack.STORAGE: "has reached its own limit for stored data (storage)",
+    Lack.IDEMPOTENCY_KEYS: (
+        "has used up its share of the idempotency keys (limits.retained): nothing was published, try again when some "
+        "expire"
+    ),
+    Lack.PRODUCERS: "has used up its share of the producers in the idempotency window (limits.retained): reuse names",
+    Lack.REVOCATIONS: "has used up its share of the revocations (limits.retained): change the app's secret",
 }
+_OUTSIDE_APPS = {Lack.DISK: STORED_FULL, Lack.IDEMPOTENCY_KEYS: TOO_MANY_KEYS, Lack.PRODUCERS: TOO_MANY_PRODUCERS}
 
 
 class Shortage(NamedTuple):
@@ -37,7 +51,7 @@ class Shortage(NamedTuple):
     def reply(self) -> ErrorReply:
         if self.app_id:
             return ErrorReply(f"{OF_APP}{self.app_id} {_LACKS[self.lack]}")
-        return STORED_FULL if self.lack is Lack.DISK else OUT_OF_MEMORY
+        return _OUTSIDE_APPS.get(self.lack, OUT_OF_MEMORY)
 
 
 def is_out_of_memory(error: ErrorReply) -> bool:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from riverbus import limits
 from riverbus.commands import RevokeTokens
-from riverbus.core.access.revocations import NEVER_S, Revocations, derived_id
+from riverbus.core.access.revocations import NEVER_S, UNDATED_URLS, Revocations, derived_id
 from riverbus.core.access.tokens import Grant
 from riverbus.core.model.levels import CHANNEL_URLS
 from riverbus.core.pusher.signatures import auth_refusal, signer_of
@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from riverbus.messages.pusher import App
 
 UNDATED = -1  # the `iat` of a URL without `issued`
-_ROWS = "~"  # marks the app id of the rows that reject undated URLs
 _ALL_CHANNELS = ""
 
 
@@ -49,14 +48,14 @@ def grant_of(app: App, name: str, query: Mapping[str, str], now_s: float) -> Gra
 
 def row_against_undated(table: Revocations, app_id: str, name: str, level: int) -> RevokeTokens:
     """Returns the row that rejects a channel's URLs without `issued`. The row never expires."""
-    rows_id, digest = derived_id(_ROWS, app_id), _digest_of(name)
+    rows_id, digest = derived_id(UNDATED_URLS, app_id), _digest_of(name)
     has_own_row = level >= CHANNEL_URLS and table.count_like(rows_id, digest) < limits.UNDATED_CHANNELS_MAX
     return RevokeTokens(rows_id, digest if has_own_row else _ALL_CHANNELS, NEVER_S)
 
 
 def rejects_undated(table: Revocations, app_id: str, name: str) -> bool:
     """True if a user may ever have been removed from the channel."""
-    rows_id = derived_id(_ROWS, app_id)
+    rows_id = derived_id(UNDATED_URLS, app_id)
     return table.refuses(rows_id, _ALL_CHANNELS, UNDATED) or table.refuses(rows_id, _digest_of(name), UNDATED)
 
 

@@ -52,7 +52,7 @@ from riverbus.core.state.keys.flushing import memory_by_partition
 from riverbus.core.state.keys.key import NO_EXPIRY, Key, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import AnyCommand
-from riverbus.core.state.pubsub import refusal_of_keys, refuses_producer
+from riverbus.core.state.pubsub import refusal_of_keys, refusal_of_producer, refuses_producer
 from riverbus.core.state.replies import Deferred, Outcome
 from riverbus.core.state.reply_bounds import may_reply_too_much
 from riverbus.core.state.work import NO_LOOKUPS, Lookups, pause, with_pauses
@@ -357,8 +357,9 @@ def _rehearse_write(space: Keyspace, draft: Draft, command: AnyCommand) -> Outco
     """Carries a write out on the copies. A long one returns its task."""
     if isinstance(command, commands.LibrariesChange):
         return None  # its node has tried it, on the table that `function_stamps` names
-    if type(command) is commands.PublishRun and refuses_producer(space, command.producer):
-        return replies.TOO_MANY_PRODUCERS  # the draft has no copy of the shard's producers
+    if type(command) is commands.PublishRun and refuses_producer(space, command.channel, command.producer):
+        # The draft has no copy of the shard's producers.
+        return refusal_of_producer(draft.store, space.store.accounts.tenants, command)
     if isinstance(command, commands.Publish | commands.PublishOnce | commands.PublishRun):
         draft.take(command.channel)  # an expired key of that name frees its memory
     if type(command) is commands.Publish:

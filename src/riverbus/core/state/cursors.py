@@ -10,8 +10,9 @@ connection's token. A connection that opens such a cursor starts at the earliest
 discarded.
 
 A cursor expires `keep_ms` after its last report, measured by the timestamps of log entries. If a limit on cursors is
-exceeded, the user whose cursors occupy the most memory loses the least recently used cursors. `Cursors.dropped` counts
-these evictions.
+exceeded, the tenant that holds the most of that limit loses cursors. A cursor belongs to the tenant of its target.
+Within the tenant, the user whose cursors occupy the most memory loses the least recently used cursors.
+`Cursors.dropped` counts these evictions.
 
 A subscriber that returns after losing its cursor must learn that it missed messages. Since format version
 LAPSED_CURSORS, an expired or evicted cursor therefore leaves its message ID behind, stored under a digest of the
@@ -22,7 +23,7 @@ offset, which proves that the notification arrived.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import reduce
 from hashlib import blake2b
 from typing import NamedTuple
@@ -30,7 +31,10 @@ from typing import NamedTuple
 import msgspec
 
 from riverbus.commands import DurableCursor, DurableOffset, DurableOpen, DurableSave, DurableTarget, earlier, further
+from riverbus.core.loop.steps import Task, whole
 from riverbus.core.model.levels import DATABASES_AND_SCRIPTS, LAPSED_CURSORS
+from riverbus.core.model.tenants import NO_APPS, OUTSIDE
+from riverbus.core.state.table_shares import MOVED_ROW_US, Handover
 from riverbus.limits import (
     DURABLE_BYTES_MAX,
     DURABLE_CONNECTIONS_MAX,
@@ -48,10 +52,22 @@ Owner = tuple[bytes, bytes]  # user, name
 
 
 class UserCursors(msgspec.Struct):
-    """The memory that all cursors of one user take, and the user's owners. The longest untouched owner comes first."""
+    """The cursors that one user has in one tenant: their memory, their number, and their owners.
+
+    The longest untouched owner comes first.
+    """
 
     memory: int = 0
+    count: int = 0
     owners: dict[Owner, None] = {}
+
+
+class Lapse(NamedTuple):
+    """What an expired or evicted cursor leaves behind, as a snapshot has it."""
+
+    digest: bytes
+    id: MessageId
+    app: str = OUTSIDE
 
 
 class Cursor(msgspec.Struct, gc=False, frozen=True):
@@ -88,8 +104,11 @@ class Cursors:
 
     def __init__(self) -> None:
         self.names: dict[Owner, dict[DurableTarget, Cursor]] = {}  # in both, the longest untouched comes first
-        self._users: dict[bytes, UserCursors] = {}
-        self.lapsed = OrderedDict[bytes, MessageId]()  # by `_digest`, the oldest first; outside of `memory`
+        self._tenants = NO_APPS
+        self._users: dict[str, dict[bytes, UserCursors]] = {}  # by tenant and user
+        self._apps_of: dict[Owner, dict[str, int]] = {}  # the number of each owner's cursors, by tenant
+        self.lapsed = dict[bytes, Lapse]()  # by `_digest`, the oldest first; outside of `memory`
+        self._lapses_of: dict[str, OrderedDict[bytes, None]] = {}  # the same digests, by tenant
         self.count = 0
         self.dropped = 0
         self.forgotten = 0  # lapses that made room for newer ones; not replicated
@@ -113,8 +132,8 @@ class Cursors:
             self._put(owner, target, Cursor(time_ms + command.keep_ms, {command.token: offset}))
             self._trim_name(owner, level)
             reply: list[object] = [offset, bool(offsets)]
-            if (lapsed_at := self.lapsed.get(_digest(owner, target))) is not None:
-                reply.append(lapsed_at)
+            if (lapse := self.lapsed.get(_digest(owner, target))) is not None:
+                reply.append(lapse.id)
             replies.append(reply)
         self._tidy(time_ms, level)
         return replies
@@ -176,38 +195,49 @@ class Cursors:
         if level < LAPSED_CURSORS:
             return
         offsets = self.names[owner][target].offsets.values()
-        self.lapsed.setdefault(_digest(owner, target), min(offset.id for offset in offsets))
+        app = self._tenants.owner_of(target.name)
+        self.add_lapses([Lapse(_digest(owner, target), min(offset.id for offset in offsets), app)])
         if len(self.lapsed) > DURABLE_LAPSED_MAX:
-            self.lapsed.popitem(last=False)
+            _, largest = max((len(digests), app) for app, digests in self._lapses_of.items())
+            self._forget_lapse(next(iter(self._lapses_of[largest])))
             self.forgotten += 1
+
+    def add_lapses(self, lapses: Iterable[Lapse]) -> None:
+        """Adds the newest lapses, except for cursors that already have one."""
+        for lapse in lapses:
+            if self.lapsed.setdefault(lapse.digest, lapse) is lapse:
+                self._lapses_of.setdefault(lapse.app, OrderedDict())[lapse.digest] = None
+
+    def _forget_lapse(self, digest: bytes) -> None:
+        app = self.lapsed.pop(digest).app
+        del self._lapses_of[app][digest]
+        if not self._lapses_of[app]:
+            del self._lapses_of[app]
 
     def _maybe_forget_lapse(self, digest: bytes, reported: DurableOffset | None) -> None:
         """Forgets the id kept of an expired or evicted cursor, once its subscriber is past it or has unsubscribed."""
-        if digest in self.lapsed and (reported is None or reported.id > self.lapsed[digest]):
-            del self.lapsed[digest]
+        if digest in self.lapsed and (reported is None or reported.id > self.lapsed[digest].id):
+            self._forget_lapse(digest)
 
     # --- the table ----------------------------------------------------------------------------------------------------
 
     def _put(self, owner: Owner, target: DurableTarget, cursor: Cursor) -> None:
         """Stores a cursor, charges its user for the memory, and makes it and its owner the last to be evicted."""
-        user = self._users.get(owner[0])
-        if user is None:
-            user = self._users[owner[0]] = UserCursors()
-        held = self.names.pop(owner, None)
-        if held is None:
-            held = {}
-            self._charge(user, NAME_COST + sum(map(len, owner)))
-        self.names[owner] = held
-        user.owners.pop(owner, None)
-        user.owners[owner] = None
+        if owner not in self.names:
+            self.names[owner] = {}
+            self.memory += _name_memory(owner)
+        elif owner != next(reversed(self.names)):
+            self.names[owner] = self.names.pop(owner)
+            for app in self._apps_of[owner]:
+                owners = self._users[app][owner[0]].owners
+                owners[owner] = owners.pop(owner)
+        held = self.names[owner]
         old = held.pop(target, None)
-        if old is None:
-            self.count += 1
-            self._charge(user, len(target.name))
-        else:
-            self._charge(user, -old.memory)
         held[target] = cursor
-        self._charge(user, cursor.memory)
+        growth = cursor.memory + (len(target.name) if old is None else -old.memory)
+        self.count += old is None
+        self.memory += growth
+        self._charge(owner, target, int(old is None), growth)
 
     def _trim_name(self, owner: Owner, level: int) -> None:
         """Evicts the longest untouched cursor of a name that has too many."""
@@ -217,38 +247,82 @@ class Cursors:
             self._lapse(owner, next(iter(held)), level)
 
     def _remove(self, owner: Owner, target: DurableTarget) -> None:
-        user = self._users[owner[0]]
         held = self.names[owner]
-        cursor = held.pop(target)
+        size = held.pop(target).memory + len(target.name)
         self.count -= 1
-        self._charge(user, -cursor.memory - len(target.name))
+        self.memory -= size
+        self._charge(owner, target, -1, -size)
         if not held:
-            del self.names[owner]
-            del user.owners[owner]
-            self._charge(user, -NAME_COST - sum(map(len, owner)))
-            if not user.owners:
-                del self._users[owner[0]]
+            del self.names[owner], self._apps_of[owner]
+            self.memory -= _name_memory(owner)
 
-    def _charge(self, user: UserCursors, size: int) -> None:
+    def _charge(self, owner: Owner, target: DurableTarget, count: int, size: int) -> None:
+        """Charges so many more cursors and bytes to the owner's user in the target's tenant.
+
+        The memory of the owner's name counts in each tenant in which the owner has cursors.
+        """
+        app = self._tenants.owner_of(target.name)
+        users = self._users.setdefault(app, {})
+        if (user := users.get(owner[0])) is None:
+            user = users[owner[0]] = UserCursors()
+        user.count += count
         user.memory += size
-        self.memory += size
+        if not count:
+            return
+        if owner not in user.owners:
+            user.owners[owner] = None
+            user.memory += _name_memory(owner)
+        apps = self._apps_of.setdefault(owner, {})
+        if left := apps.pop(app, 0) + count:
+            apps[app] = left
+            return
+        del user.owners[owner]
+        user.memory -= _name_memory(owner)
+        if not user.owners:
+            del users[owner[0]]
+            if not users:
+                del self._users[app]
+
+    def hand_over(self, handover: Handover) -> Task[None]:
+        """Charges the cursors to their new tenants."""
+        before, after = self._tenants, handover.after.tenants
+        self._tenants = after
+        if not handover.concerns(self._users.__contains__):
+            return
+        for held in self.names.values():
+            yield len(held)
+            if any(before.owner_of(target.name) != after.owner_of(target.name) for target in held):
+                yield from self._charge_all()
+                return
+
+    def _charge_all(self) -> Task[None]:
+        self._users, self._apps_of = {}, {}
+        for owner, held in self.names.items():
+            for target, cursor in held.items():
+                self._charge(owner, target, 1, cursor.memory + len(target.name))
+                yield MOVED_ROW_US
 
     def _tidy(self, time_ms: int, level: int) -> None:
-        """Removes expired cursors, and then the first ones of the largest user while there are too many."""
+        """Removes expired cursors, and evicts from the largest tenant's largest user while there are too many."""
         names = self.names
         for owner in [name for name, _ in zip(names, range(SWEEP_NAMES), strict=False)]:
             held = names[owner]
             for target in [target for target, cursor in held.items() if cursor.expire_ms <= time_ms]:
                 self._lapse(owner, target, level)
-        while names and self._is_too_much():
-            largest = max(self._users, key=lambda user: (self._users[user].memory, user))
-            owner = next(iter(self._users[largest].owners))
+        while names and (measure := self._exceeded_measure()) is not None:
+            _, app = max((sum(map(measure, users.values())), app) for app, users in self._users.items())
+            _, largest = max((user.memory, name) for name, user in self._users[app].items())
+            owner = next(iter(self._users[app][largest].owners))
             self.dropped += 1
-            self._lapse(owner, next(iter(names[owner])), level)
+            self._lapse(owner, next(it for it in names[owner] if self._tenants.owner_of(it.name) == app), level)
 
-    def _is_too_much(self) -> bool:
-        is_too_many = len(self.names) > DURABLE_NAMES_MAX or self.count > DURABLE_CURSORS_MAX
-        return is_too_many or self.memory > DURABLE_BYTES_MAX
+    def _exceeded_measure(self) -> Callable[[UserCursors], int] | None:
+        """If a limit is exceeded, returns a function that tells how much of that limit a user holds."""
+        if len(self.names) > DURABLE_NAMES_MAX:
+            return lambda user: len(user.owners)
+        if self.count > DURABLE_CURSORS_MAX:
+            return lambda user: user.count
+        return (lambda user: user.memory) if self.memory > DURABLE_BYTES_MAX else None
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
@@ -270,17 +344,24 @@ class Cursors:
         memory = 0
         for owner, held in self.names.items():
             assert 0 < len(held) <= DURABLE_CURSORS_PER_NAME_MAX
-            memory += NAME_COST + sum(map(len, owner))
+            memory += _name_memory(owner)
             for target, cursor in held.items():
                 assert 0 < len(cursor.offsets) <= DURABLE_CONNECTIONS_MAX
                 memory += cursor.memory + len(target.name)
-        assert memory == self.memory == sum(user.memory for user in self._users.values())
-        assert {user for user, _ in self.names} == self._users.keys()
-        for name, user in self._users.items():
-            assert list(user.owners) == [owner for owner in self.names if owner[0] == name]
+        assert memory == self.memory
+        recounted = Cursors()
+        recounted.names, recounted._tenants = self.names, self._tenants
+        whole(recounted._charge_all())
+        assert (self._users, self._apps_of) == (recounted._users, recounted._apps_of)
+        for app, users in self._users.items():
+            assert all(list(user.owners) == list(recounted._users[app][name].owners) for name, user in users.items())
         assert self.count == sum(map(len, self.names.values())) <= DURABLE_CURSORS_MAX
-        assert not self._is_too_much()
-        assert len(self.lapsed) <= DURABLE_LAPSED_MAX
+        assert self._exceeded_measure() is None
+        assert sum(map(len, self._lapses_of.values())) == len(self.lapsed) <= DURABLE_LAPSED_MAX
+
+
+def _name_memory(owner: Owner) -> int:
+    return NAME_COST + sum(map(len, owner))
 
 
 def _digest(owner: Owner, target: DurableTarget) -> bytes:

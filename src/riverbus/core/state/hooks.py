@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 
 import msgspec
 
 from riverbus import limits
 from riverbus.commands import Hook, HooksProgress, HooksSeen
-from riverbus.core.model.levels import APP_SHARES, HOOK_TAGS, LEVEL, NEWEST_HOOKS
+from riverbus.core.loop.steps import Task
+from riverbus.core.model.levels import HOOK_TAGS, LEVEL, NEWEST_HOOKS, TENANTS
 from riverbus.core.model.ordered import OrderedTable, SortedKeys
 from riverbus.core.model.presence import MemberChange
 from riverbus.core.model.runs import runs_of
-from riverbus.core.model.shares import EvictionOrder, owner_of
+from riverbus.core.model.shares import EvictionOrder
+from riverbus.core.state.table_shares import MOVED_ROW_US, NAMES_PER_US, NO_OWNERS, Handover
 
 HOOK_COST = 300  # the memory of a hook without its texts: here, and in the leader's index for one webhook
 PROGRESS_COST = 60  # the memory of a hook's row in `progress`, for each webhook in the row
@@ -29,8 +31,9 @@ class HookQueue:
 
     The entry that changes presence also queues its hooks, so each is queued once, whoever made the change. The shard's
     leader posts them (core/pusher/hooks.py), and logs which ones have arrived. If there are too many, the app that has
-    the most loses its oldest. Client hooks, which clients cause at will, take at most half of its minimum, so hooks
-    about presence still fit. Beyond that minimum, `budget` bounds its bytes.
+    the most loses its oldest, unless it is within its share (table_shares.py). Client hooks, which clients cause at
+    will, take at most half of the queue's minimum, so hooks about presence still fit. Beyond that minimum, `budget`
+    bounds the queue's bytes. `shared` is the memory from which shares are computed, if that is more than `budget`.
 
     A hook's number is unique only within one log: a cluster that is restored from a backup assigns the numbers after
     the backup again. From level HOOK_TAGS on, `more` therefore begins with the tag of the entry that queued the hook
@@ -39,7 +42,7 @@ class HookQueue:
     A hook stays until the last webhook has finished with it. From level HOOK_PROGRESS on, the queue also stores which
     webhooks have already finished, and `more` has the time of queuing, so that a new leader continues the deliveries.
 
-    Below level APP_SHARES, the oldest of all apps go. Below NEWEST_HOOKS, a half full queue refuses new client hooks.
+    Without shares, the oldest of all hooks go. Below NEWEST_HOOKS, a half full queue refuses new client hooks.
     """
 
     def __init__(self) -> None:
@@ -51,6 +54,7 @@ class HookQueue:
         self.outages: dict[int, int] = {}  # `HooksProgress.outages`
         self.first_report_ms: int | None = None  # the hooks that have no time of their own count as queued then
         self._progress_memory = 0
+        self._owners = NO_OWNERS
         self._by_app = EvictionOrder()
         self._client_hooks = EvictionOrder()
         self._evicted = deque[tuple[int, bytes]](maxlen=_EVICTED_MAX)  # like `dropped`, these are in no snapshot
@@ -59,7 +63,7 @@ class HookQueue:
     def memory(self) -> int:
         return self._by_app.memory + self._progress_memory
 
-    def add_seen(self, command: HooksSeen, level: int, budget: int, label: bytes = b"") -> int:
+    def add_seen(self, command: HooksSeen, level: int, budget: int, label: bytes = b"", shared: int = 0) -> int:
         """Queues the hooks that a node reports, unless the report is a repeat. Returns how many were queued."""
         last = self.sequences.pop(command.origin, 0)
         self.sequences[command.origin] = max(last, command.sequence)
@@ -74,15 +78,15 @@ class HookQueue:
         self._append(command.hooks, level, label)
         client_hooks = self._client_hooks
         while level >= NEWEST_HOOKS and _is_above_half(client_hooks.count, client_hooks.memory):
-            self._evict(client_hooks.oldest_of_largest() if level >= APP_SHARES else client_hooks.oldest())
-        self._trim(bytes_max, level)
+            self._evict(client_hooks.oldest_of_largest() if self._owners.have_shares(level) else client_hooks.oldest())
+        self._trim(bytes_max, level, max(budget, shared))
         return len(command.hooks)
 
-    def add(self, hooks: Iterable[Hook], budget: int, level: int = LEVEL, label: bytes = b"") -> None:
+    def add(self, hooks: Iterable[Hook], budget: int, level: int = LEVEL, label: bytes = b"", shared: int = 0) -> None:
         """Queues hooks, and evicts old ones beyond the budget."""
         bytes_max = self._bytes_max(budget)
         self._append(hooks, level, label)
-        self._trim(bytes_max, level)
+        self._trim(bytes_max, level, max(budget, shared))
 
     def _append(self, hooks: Iterable[Hook], level: int, label: bytes) -> None:
         if level >= HOOK_TAGS:
@@ -94,23 +98,38 @@ class HookQueue:
     def _put(self, rows: Sequence[tuple[int, Hook]]) -> None:
         for row in rows:
             self.waiting.put(row, row[0])
-        for order, app, run, size in self._index_changes(rows):
+        for order, app, run, size in self._index_changes(rows, self._owners.of):
             order.add(app, run, size)
 
     def _pop(self, runs: Iterable[range]) -> list[tuple[int, Hook]]:
         rows = [row for run in runs for row in self.waiting.pop_numbers(run)]
-        for order, app, run, size in self._index_changes(rows):
+        for order, app, run, size in self._index_changes(rows, self._owners.of):
             order.remove(app, run, size)
         for number, progress in self.progress_of([number for number, _ in rows]).items():
             self.progress.remove(number)
             self._progress_memory -= PROGRESS_COST * len(progress)
         return rows
 
-    def _index_changes(self, rows: Sequence[tuple[int, Hook]]) -> list[tuple[EvictionOrder, str, range, int]]:
-        changes = [(self._by_app, *run) for run in _runs_by_app(rows)]
+    def _index_changes(
+        self, rows: Sequence[tuple[int, Hook]], owner_of: Callable[[bytes], str]
+    ) -> list[tuple[EvictionOrder, str, range, int]]:
+        changes = [(self._by_app, *run) for run in _runs_by_app(rows, owner_of)]
         if client_hooks := [row for row in rows if row[1].name in CLIENT_HOOKS]:
-            changes += [(self._client_hooks, *run) for run in _runs_by_app(client_hooks)]
+            changes += [(self._client_hooks, *run) for run in _runs_by_app(client_hooks, owner_of)]
         return changes
+
+    def hand_over(self, handover: Handover) -> Task[None]:
+        """Charges the hooks to their new owners."""
+        step = limits.TABLE_ROWS_PER_STEP
+        for start in range(0, len(self.waiting), step) if handover.concerns(self._by_app.held_by) else ():
+            for row in self.waiting.between(start, start + step):
+                if handover.moves(row[1].channel):
+                    for order, app, run, size in self._index_changes([row], handover.before.of):
+                        order.remove(app, run, size)
+                        order.add(handover.after.of(row[1].channel), run, size)
+                    yield MOVED_ROW_US
+            yield step // NAMES_PER_US
+        self._owners = handover.after
 
     def capacity(self, budget: int) -> int:
         """Returns the memory at which the queue is full, if further hooks are of the average size."""
@@ -124,9 +143,16 @@ class HookQueue:
     def _is_above_minimum(self) -> bool:
         return len(self.waiting) > limits.HOOKS_MIN or self.memory > limits.HOOKS_BYTES_MIN
 
-    def _trim(self, bytes_max: int, level: int) -> None:
+    def _trim(self, bytes_max: int, level: int, shared: int) -> None:
+        by_app, owners = self._by_app, self._owners
         while self.memory > bytes_max and self._is_above_minimum():
-            self._evict(self._by_app.oldest_of_largest() if level >= APP_SHARES else self.waiting.first()[0])
+            if not owners.have_shares(level):
+                self._evict(self.waiting.first()[0])
+                continue
+            held = by_app.held_by(by_app.largest())
+            if level >= TENANTS and owners.may_exceed(level, held - 1, self.memory, self.capacity(shared)):
+                return  # even the largest app was entitled to its last byte
+            self._evict(by_app.oldest_of_largest())
 
     def _evict(self, number: int) -> None:
         [(_, hook)] = self._pop([range(number, number + 1)])
@@ -203,6 +229,12 @@ class HookQueue:
         assert self._client_hooks.count == len(client_hooks)
         assert not client_hooks or self._client_hooks.oldest() == client_hooks[0]
         assert self._client_hooks.memory == sum(sizes[number] for number in client_hooks)
+        by_app: dict[str, list[int]] = {}
+        for number, hook in waiting.items():
+            by_app.setdefault(self._owners.of(hook.channel), []).append(number)
+        for app, numbers in by_app.items():
+            assert self._by_app.oldest_of(app) == numbers[0]
+            assert self._by_app.held_by(app) == sum(sizes[number] for number in numbers)
 
 
 def member_hooks(changes: Iterable[MemberChange]) -> list[Hook]:
@@ -222,19 +254,21 @@ def count_of(subscribers: int) -> bytes:
     return b'{"subscription_count":%d}' % subscribers
 
 
-def _runs_by_app(rows: Sequence[tuple[int, Hook]]) -> Iterator[tuple[str, range, int]]:
+def _runs_by_app(
+    rows: Sequence[tuple[int, Hook]], owner_of: Callable[[bytes], str]
+) -> Iterator[tuple[str, range, int]]:
     """Yields each run of consecutive hooks that belong to one app: the app, their numbers and their memory."""
-    prefix, start, stop, size = b"", 0, 0, 0
+    app, last_channel, start, stop, size = "", None, 0, 0, 0
     for number, (_, channel, more) in rows:
-        own_prefix = channel[: channel.find(b":") + 1]  # all that `owner_of` reads
-        if number != stop or own_prefix != prefix:
+        owner = app if channel == last_channel else owner_of(channel)
+        if number != stop or owner != app:
             if size:
-                yield owner_of(prefix), range(start, stop), size
-            prefix, start, size = own_prefix, number, 0
-        stop = number + 1
+                yield app, range(start, stop), size
+            app, start, size = owner, number, 0
+        last_channel, stop = channel, number + 1
         size += HOOK_COST + len(channel) + len(more)
     if size:
-        yield owner_of(prefix), range(start, stop), size
+        yield app, range(start, stop), size
 
 
 def _is_above_half(count: int, memory: int) -> bool:

@@ -42,9 +42,9 @@ def publish_runs(space: BaseKeyspace, command: PublishRuns) -> Deferred:
         return together([publish_run(space, each) for each in singles])
     # If all numbers are new, all runs are appended before their numbers take memory.
     parts = [(len(each.payloads), append(space, each.channel, PUBLISH, each.payloads)) for each in singles]
-    for number, (count, first) in zip(numbers, parts, strict=True):
+    for channel, number, (count, first) in zip(command.channels, numbers, parts, strict=False):
         if isinstance(first, MessageId):
-            space.tables.remember_run(command.producer, number, count, first, space.steady_ms)
+            space.tables.remember_run(channel, command.producer, number, count, first, space.steady_ms)
     return together([id_replies([part]) for part in parts])
 
 

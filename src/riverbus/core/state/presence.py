@@ -8,13 +8,13 @@ A crashed node cannot remove its own presence entries, so the shard's leader rem
 (core/cluster/dead_processes.py).
 
 Since format version PRESENCE_BY_MEMORY, the number of members may exceed the fixed limits of earlier versions, as long
-as the members fit in the table's memory limit. Since APP_SHARES, a full table keeps a reserve for the apps that did not
-fill it.
+as the members fit in the table's memory limit. A full table still takes the members of an app that is within its share
+(table_shares.py).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from riverbus import limits
 from riverbus._native import Table
@@ -26,12 +26,14 @@ from riverbus.commands import (
     PresenceMember,
     PresenceUpdate,
 )
-from riverbus.core.model.levels import APP_SHARES, INFO_CHANGES, LEVEL_MIN, PRESENCE_BY_MEMORY, PRESENCE_BYTES
+from riverbus.core.loop.steps import Task
+from riverbus.core.model.levels import INFO_CHANGES, LEVEL_MIN, PRESENCE_BY_MEMORY, PRESENCE_BYTES
 from riverbus.core.model.presence import MemberChange, Pair, Present
 from riverbus.core.model.rules import UNLIMITED
-from riverbus.core.model.shares import Shares, owner_of
+from riverbus.core.model.shares import Shares
 from riverbus.core.model.typed_table import TypedTable
 from riverbus.core.state.rooms import FrozenRoom, Room, RoomTable, RoomView, Row, key_of, pair_of
+from riverbus.core.state.table_shares import MOVED_ROW_US, NAMES_PER_US, NO_OWNERS, Handover
 
 MEMBER_COST = 600  # the memory of an origin that holds a member, without names and info
 ROOM_COST = 400
@@ -47,6 +49,7 @@ class PresenceState:
         self.info_bytes = 0  # of those members
         self.counted = TypedTable(int)  # the last subscriber count of each channel whose app wants to know it
         self.memory = 0
+        self._owners = NO_OWNERS
         self._shares = Shares()
 
     def budget(self, level: int, shard_bytes: int, free_bytes: int) -> int:
@@ -82,12 +85,16 @@ class PresenceState:
 
     # --- changes ------------------------------------------------------------------------------------------------------
 
-    def change(self, command: PresenceUpdate, level: int = LEVEL_MIN, budget: int = 0) -> list[MemberChange]:
+    def change(
+        self, command: PresenceUpdate, level: int = LEVEL_MIN, budget: int = 0, shared: int = 0
+    ) -> list[MemberChange]:
         """Applies who has gone and who has come. A member that comes while its app has no room is left out.
 
         A member whose only origin lists it as both gone and come stays in its channel with the new info, even in a full
         table, and causes no webhook events. The result still has a leave and a join, because Pusher's protocol has no
         other way to give clients the new info.
+
+        `shared` is the memory from which shares are computed, if that is more than `budget`.
         """
         changes: list[MemberChange] = []
         coming = {each[:2] for each in command.come} if level >= INFO_CHANGES and command.gone else set()
@@ -103,18 +110,35 @@ class PresenceState:
             if staying and (pair := (joining.channel, joining.member)) in staying:
                 staying.remove(pair)
                 changes.append(self._replace_info(command.origin, joining))
-            elif not self.is_full(level, budget) or self._has_reserve_for(joining.channel, level, budget):
+            elif not self.is_full(level, budget) or self._has_share(joining.channel, level, max(budget, shared)):
                 changes += self._come(command.origin, joining)
         return changes
 
-    def _has_reserve_for(self, channel: bytes, level: int, budget: int) -> bool:
-        if level < APP_SHARES:
-            return False
-        return self._shares.has_room(owner_of(channel), self.capacity(budget), limits.TABLES_SHARE_OF_FREE)
+    def _has_share(self, channel: bytes, level: int, budget: int) -> bool:
+        held = self._shares.held_by(self._owners.of(channel))
+        return self._owners.may_exceed(level, held, self.memory, self.capacity(budget))
 
     def _charge(self, channel: bytes, size: int) -> None:
         self.memory += size
-        self._shares.add(owner_of(channel), size)
+        self._shares.add(self._owners.of(channel), size)
+
+    def hand_over(self, handover: Handover) -> Task[None]:
+        """Charges the channels to their new owners."""
+        channels, step = self.rooms.by_channel, limits.TABLE_ROWS_PER_STEP
+        for start in range(0, len(channels), step) if handover.concerns(self._shares.held_by) else ():
+            for channel in filter(handover.moves, channels.names(start, start + step)):
+                for size in self._sizes_in(channel):
+                    self._shares.add(handover.before.of(channel), -size)
+                    self._shares.add(handover.after.of(channel), size)
+                    yield MOVED_ROW_US
+            yield step // NAMES_PER_US
+        self._owners = handover.after
+
+    def _sizes_in(self, channel: bytes) -> Iterator[int]:
+        """Yields the memory of a channel's record, and that of each member."""
+        yield ROOM_COST + len(channel)
+        for member, present in self.members(channel).items():
+            yield len(present.origins) * (MEMBER_COST + len(member) + len(present.info))
 
     def recount(self, command: CountSubscribers) -> list[tuple[bytes, int]]:
         """Stores the counts, and returns those that have changed."""
@@ -249,3 +273,4 @@ class PresenceState:
         assert self.counted.keys() == {channel for channel, room in rooms.items() if room.hooks & COUNTS}
         names = sum(map(len, rooms))
         assert self.memory == MEMBER_COST * self.count + sum(held.values()) + ROOM_COST * len(rooms) + names
+        assert self._shares.matches((self._owners.of(name), sum(self._sizes_in(name))) for name in rooms)

@@ -10,15 +10,18 @@ Pusher clients. The functions here update that state, and the tables themselves 
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from functools import partial
 
 from riverbus import commands, limits
 from riverbus.commands import whole_ms
 from riverbus.core.model.levels import LASTING_PRODUCERS
+from riverbus.core.model.shortages import Lack, Shortage
+from riverbus.core.model.tenants import Tenants
 from riverbus.core.state import replies
+from riverbus.core.state.channels.base import BaseStore
 from riverbus.core.state.hooks import count_of, member_hooks
-from riverbus.core.state.idempotency.kept_keys import TOO_MANY_KEYS
 from riverbus.core.state.idempotency.keys import PublishKeys
 from riverbus.core.state.keys.base import BaseKeyspace
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -46,16 +49,15 @@ def publish_once(space: BaseKeyspace, command: commands.PublishOnce) -> Reply:
     now_ms, window_ms = space.steady_ms, space.store.window_for(channel).rule.window_ms
     if (known := space.tables.find_publish(digest, now_ms, window_ms)) is not None:
         return known.to_bytes()
-    if isinstance(tables := space.tables, ShardTables) and not (
-        space.entry.is_admitted or tables.has_room_for_keys(1, now_ms)
-    ):
-        tables.kept_keys.refused += 1
-        return TOO_MANY_KEYS
+    if isinstance(tables := space.tables, ShardTables) and not (space.entry.is_admitted or tables.has_room_for_keys(1)):
+        refusal = _refusal_in_full_table(tables, [channel], now_ms)
+        if refusal is not None:
+            return refusal
     first = append(space, channel, kind, (payload,))
     if isinstance(first, ErrorReply):
         # A copy, so that the running hash covers the error's current text (see `effect_of`).
         return ErrorReply(first.text)
-    space.tables.remember_publish(digest, first, now_ms, window_ms)
+    space.tables.remember_publish(channel, digest, first, now_ms, window_ms)
     return first.to_bytes()
 
 
@@ -63,15 +65,22 @@ def publish_run(space: BaseKeyspace, command: commands.PublishRun) -> Deferred:
     """Publishes the messages whose producer sequence numbers are new. The reply has an ID or an error per message."""
     channel, producer, sequence, payloads = command
     is_new = producer not in space.tables.sequences.producers
-    if is_new and not space.entry.is_admitted and refuses_producer(space, producer):
-        return Deferred(partial(id_replies, [(len(payloads), replies.TOO_MANY_PRODUCERS)]), (len(payloads), 0))
+    if is_new and not space.entry.is_admitted:
+        tenants = space.store.accounts.tenants
+        if tenants.count > 1 and isinstance(space.tables, ShardTables):
+            # Otherwise the app that has filled the table would inherit the room of the other apps' expired producers.
+            space.tables.sequences.expire(space.steady_ms - space.store.window_ms_max, space.store.epoch)
+            space.tables.recount()
+        if refuses_producer(space, channel, producer):
+            refusal = refusal_of_producer(space.store, tenants, command)
+            return Deferred(partial(id_replies, [(len(payloads), refusal)]), (len(payloads), 0))
     parts: list[tuple[int, MessageId | ErrorReply]] = []
     effect: list[int] = []
     for offset, count, known in space.tables.sequences.split(producer, sequence, len(payloads)):
         if known is None:
             first = append(space, channel, PUBLISH, payloads[offset : offset + count])
             if type(first) is MessageId:
-                space.tables.remember_run(producer, sequence + offset, count, first, space.steady_ms)
+                space.tables.remember_run(channel, producer, sequence + offset, count, first, space.steady_ms)
         else:
             first = known if isinstance(known, MessageId) else replies.FORGOTTEN
         parts.append((count, first))
@@ -87,23 +96,43 @@ def refusal_of_keys(parts: Iterable[object], head: commands.Transaction, space: 
     if head.ignores_memory:
         return None
     tables, now_ms = space.tables, space.steady_ms
-    windows = {
-        PublishKeys.digest(part.channel, part.idempotency_key): space.store.window_for(part.channel).rule.window_ms
+    channels = {
+        PublishKeys.digest(part.channel, part.idempotency_key): part.channel
         for part in parts
         if type(part) is commands.PublishOnce
     }
-    count = sum(tables.find_publish(digest, now_ms, window_ms) is None for digest, window_ms in windows.items())
-    if not count or tables.has_room_for_keys(count, now_ms):
+    new = [
+        channel
+        for digest, channel in channels.items()
+        if tables.find_publish(digest, now_ms, space.store.window_for(channel).rule.window_ms) is None
+    ]
+    return None if not new or tables.has_room_for_keys(len(new)) else _refusal_in_full_table(tables, new, now_ms)
+
+
+def _refusal_in_full_table(tables: ShardTables, channels: Sequence[bytes], now_ms: int) -> ErrorReply | None:
+    """Returns the error for a new idempotency key on each of these channels, unless their tenants have enough share."""
+    counts = Counter(map(tables.store.accounts.tenants.owner_of, channels))
+    if (app := tables.without_share_of_keys(counts, now_ms)) is None:
         return None
-    tables.kept_keys.refused += count
-    return TOO_MANY_KEYS
+    tables.kept_keys.refused += len(channels)
+    tables.store.refuse(Shortage(app, Lack.IDEMPOTENCY_KEYS))
+    return tables.store.refusal
 
 
-def refuses_producer(space: BaseKeyspace, name: bytes) -> bool:
-    """True if the shard could track this new producer only by forgetting another producer."""
-    if space.level < LASTING_PRODUCERS:
+def refuses_producer(space: BaseKeyspace, channel: bytes, producer: bytes) -> bool:
+    """True if the producer is new, the shard's table is full, and the channel's tenant has used up its share."""
+    store, sequences = space.store, space.tables.sequences
+    cut_ms = space.steady_ms - store.window_ms_max
+    if space.level < LASTING_PRODUCERS or sequences.has_room_for(producer, cut_ms, store.room):
         return False
-    return not space.tables.sequences.has_room_for(name, space.steady_ms - space.store.window_ms_max, space.store.room)
+    tenants = store.accounts.tenants
+    return not sequences.has_share(tenants.owner_of(channel), tenants, store.memory_budget)
+
+
+def refusal_of_producer(store: BaseStore, tenants: Tenants, run: commands.PublishRun) -> ErrorReply:
+    """Records in `store` that a run's producer was refused, and returns the error."""
+    store.refuse(Shortage(tenants.owner_of(run.channel), Lack.PRODUCERS))
+    return store.refusal
 
 
 def id_replies(parts: Sequence[tuple[int, MessageId | ErrorReply]]) -> list[Reply]:
@@ -136,24 +165,25 @@ def save_cursors(space: Keyspace, command: commands.DurableSave) -> Reply:
 def update_presence(space: Keyspace, command: commands.PresenceUpdate) -> Reply:
     tables = space.tables
     space.work += limits.MEMBER_WORK * (len(command.come) + len(command.gone))
-    changes = tables.presence.change(command, space.level, tables.presence_budget)
+    changes = tables.presence.change(command, space.level, tables.presence_budget, tables.shared_presence_budget)
     hooks = member_hooks(changes)
     space.work += len(hooks)
-    tables.hooks.add(hooks, tables.hooks_budget, space.level, space.hook_label)
+    tables.queue_hooks(hooks, space.hook_label)
     return _charged(space, changes)
 
 
 def queue_hooks(space: Keyspace, command: commands.QueueHooks) -> Reply:
     tables = space.tables
     space.work += len(command.hooks)
-    tables.hooks.add(command.hooks, tables.hooks_budget, space.level, space.hook_label)
+    tables.queue_hooks(command.hooks, space.hook_label)
     return _charged(space, len(tables.hooks.waiting))
 
 
 def see_hooks(space: Keyspace, command: commands.HooksSeen) -> Reply:
     tables = space.tables
     space.work += len(command.hooks)
-    return _charged(space, tables.hooks.add_seen(command, space.level, tables.hooks_budget, space.hook_label))
+    shared = tables.shared_budget(limits.HOOKS_PART)
+    return _charged(space, tables.hooks.add_seen(command, space.level, tables.hooks_budget, space.hook_label, shared))
 
 
 def count_subscribers(space: Keyspace, command: commands.CountSubscribers) -> Reply:
@@ -161,7 +191,7 @@ def count_subscribers(space: Keyspace, command: commands.CountSubscribers) -> Re
     space.work += 2 * len(command.counts)
     new = tables.presence.recount(command)
     hooks = [commands.Hook("subscription_count", channel, count_of(count)) for channel, count in new]
-    tables.hooks.add(hooks, tables.hooks_budget, space.level, space.hook_label)
+    tables.queue_hooks(hooks, space.hook_label)
     return _charged(space, len(new))
 
 
@@ -195,7 +225,8 @@ def pass_replies(space: Keyspace, command: commands.ScriptReplies) -> Reply:
 def open_web_client(space: Keyspace, command: commands.WebClientOpen) -> Reply:
     tables = space.tables
     space.work += limits.ROW_WORK
-    reply = tables.web_clients.open(command, space.steady_ms, space.level, tables.web_offsets_budget)
+    shared = tables.shared_budget(limits.WEB_OFFSETS_PART)
+    reply = tables.web_clients.open(command, space.steady_ms, space.level, tables.web_offsets_budget, shared)
     return _charged(space, reply)
 
 
@@ -203,7 +234,8 @@ def change_web_offsets(space: Keyspace, command: commands.WebClientLeft | comman
     tables = space.tables
     if isinstance(command, commands.WebClientLeft):
         space.work += limits.ROW_WORK
-        reply = tables.web_clients.leave(command, space.steady_ms, space.level, tables.web_offsets_budget)
+        shared = tables.shared_budget(limits.WEB_OFFSETS_PART)
+        reply = tables.web_clients.leave(command, space.steady_ms, space.level, tables.web_offsets_budget, shared)
         return _charged(space, reply)
     space.work += limits.ROW_WORK * len(command.web_clients)
     return _charged(space, tables.web_clients.lose(command, space.steady_ms))

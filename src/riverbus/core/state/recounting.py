@@ -9,21 +9,22 @@ from collections import Counter
 
 from riverbus._native import Channel
 from riverbus.commands import TenantsChange
+from riverbus.core.loop.steps import Steps
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.keys.key import Key
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.messages import OK, Reply
+from riverbus.messages import OK
 
 NAMES_PER_STEP = 8192  # they take a few milliseconds
 _NAMES_PER_RECORD = 4  # to read a record of the catalog takes as long as to examine so many names in memory
 
 
-def tenants_change(space: Keyspace, command: TenantsChange) -> Reply:
+def tenants_change(space: Keyspace, command: TenantsChange) -> Steps:
     """Changes the tenants unless an earlier change is still being recounted, and takes one step of the recount."""
     accounts = space.store.accounts
     if not accounts.is_recounting and (command.put or command.dropped):
         accounts.change(accounts.tenants.changed(command.put, command.dropped))
-        space.tables.on_tenants()
+        yield from space.tables.on_tenants()
         space.work += accounts.tenants.count
     if accounts.is_recounting:
         _recount_some(space)

@@ -21,7 +21,7 @@ from riverbus import limits
 from riverbus.commands import name_in_database
 from riverbus.core.model.levels import LARGE_WRITES
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
-from riverbus.core.model.shortages import OF_APP, OUT_OF_MEMORY
+from riverbus.core.model.shortages import OF_APP, OUT_OF_MEMORY, TOO_MANY_PRODUCERS
 from riverbus.core.state.entries import message_fields
 from riverbus.messages import NULL_ARRAY, ErrorReply, Message, Reply
 
@@ -55,7 +55,6 @@ OVERFLOW = ErrorReply("ERR increment or decrement would overflow")
 TOO_LONG = ErrorReply("ERR string exceeds maximum allowed size (proto-max-bulk-len)")
 TOO_MANY_GROUPS = ErrorReply("ERR too many groups of one stream")
 TOO_MANY_CONSUMERS = ErrorReply("ERR too many consumers of one group: see XGROUP DELCONSUMER")
-TOO_MANY_PRODUCERS = ErrorReply("ERR too many producers within the idempotency window: reuse their names")
 TOO_MANY_ELEMENTS = ErrorReply(f"ERR too many elements in one key: the limit is {limits.COLLECTION_ELEMENTS_MAX}")
 _POP_TOO_LARGE = "ERR the count is too large: the limit is {} elements or {} bytes"
 POP_TOO_LARGE = ErrorReply(_POP_TOO_LARGE.format(limits.POPPED_ELEMENTS_MAX, limits.POPPED_BYTES_MAX))

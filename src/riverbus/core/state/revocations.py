@@ -6,8 +6,13 @@ does not count toward the shard's memory limit, because revoking access must wor
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 from riverbus import commands, limits
-from riverbus.core.model.levels import APP_SHARES, SCALED_TABLES
+from riverbus.core.access.revocations import Revocations, row_ids_of
+from riverbus.core.model.levels import APP_SHARES, SCALED_TABLES, TENANTS
+from riverbus.core.model.shortages import Lack, Shortage
+from riverbus.core.model.tenants import OUTSIDE, Tenants
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.messages import ErrorReply, Reply
 from riverbus.messages.revocations import Revocation
@@ -42,6 +47,10 @@ def _add_row(space: Keyspace, row: Revocation) -> Reply:
         has_room = _make_room(space, row, budget, now_s) if space.level >= APP_SHARES else has_freed_row
     if not has_room:
         table.refused += 1
+        shortage = Shortage(_apps_by_row_id(space.store.accounts.tenants).get(row.app_id, OUTSIDE), Lack.REVOCATIONS)
+        space.store.refuse(shortage)
+        if shortage.app_id:
+            return shortage.reply
         return ErrorReply(f"ERR the tokens of {len(table)} users were revoked within a day: {remedy}")
     table.merge([row._replace(step=table.step)])
     return 1
@@ -56,4 +65,19 @@ def _make_room(space: Keyspace, row: Revocation, budget: int, now_s: int) -> boo
     freed = table.expire(now_s, limits.EXPIRED_WHEN_FULL)
     space.work += limits.ROW_WORK * freed
     is_shrinking = freed == limits.EXPIRED_WHEN_FULL
-    return is_shrinking or table.has_room(row, budget) or table.has_reserve_for(row.app_id, budget)
+    if is_shrinking or table.has_room(row, budget):
+        return True
+    owners = space.tables.owners
+    held = _held(table, owners.tenants, row.app_id) if space.level >= TENANTS else table.held_under([row.app_id])
+    return owners.may_exceed(space.level, held, table.memory, table.capacity(budget), limits.REVOCATIONS_SHARE_OF_FREE)
+
+
+def _held(table: Revocations, tenants: Tenants, row_id: str) -> int:
+    """Returns the memory of all rows of the tenant that has rows under this app id."""
+    apps = _apps_by_row_id(tenants)
+    return table.held_under(row_ids_of(apps[row_id])) if row_id in apps else table.memory - table.held_under(apps)
+
+
+@lru_cache(maxsize=1)
+def _apps_by_row_id(tenants: Tenants) -> dict[str, str]:
+    return {row_id: app_id for app_id in tenants.by_id for row_id in row_ids_of(app_id)}

@@ -1,21 +1,27 @@
 """Groups the replicated tables that a shard stores besides its keys and channels.
 
 Commands reach the tables through `space.tables`, and each table is implemented in its own module. This module adds the
-tables' memory to the store's total, and computes how much memory each table may use.
+tables' memory to the store's total, and computes how much memory each table may use. table_shares.py explains
+how tenants share a table.
 
 FLUSHALL does not clear the tables. snapshot/records.py writes them to snapshots.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping
+
 from riverbus import limits
+from riverbus.commands import Hook
 from riverbus.core.access.apps import AppTable
 from riverbus.core.access.replicated import AclState
 from riverbus.core.access.revocations import Revocations
+from riverbus.core.loop.steps import Task
 from riverbus.core.model.known_scripts import ScriptTable
-from riverbus.core.model.levels import APP_SHARES, KEPT_KEYS, SCALED_TABLES
+from riverbus.core.model.levels import APP_SHARES, KEPT_KEYS, SCALED_TABLES, TENANTS
 from riverbus.core.model.membership import Membership
 from riverbus.core.model.receipts import Receipt
+from riverbus.core.model.rules import UNLIMITED
 from riverbus.core.state.channels.base import BaseStore
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.cursors import Cursors
@@ -24,6 +30,7 @@ from riverbus.core.state.idempotency.kept_keys import KeptKey, KeptKeys
 from riverbus.core.state.idempotency.keys import PUBLISH_KEY_COST, PublishKeys
 from riverbus.core.state.idempotency.sequences import Sequences
 from riverbus.core.state.presence import PresenceState
+from riverbus.core.state.table_shares import NO_OWNERS, Handover, TableOwners, spare_in_table
 from riverbus.core.state.web_offsets import WebOffsets
 from riverbus.messages import MessageId
 
@@ -49,7 +56,7 @@ class PublishTables:
             return self.publish_keys.find(digest, time_ms, window_ms)
         return known
 
-    def remember_publish(self, digest: bytes, id_: MessageId, time_ms: int, window_ms: int) -> None:
+    def remember_publish(self, channel: bytes, digest: bytes, id_: MessageId, time_ms: int, window_ms: int) -> None:
         """Records the id that a publish with an idempotency key has got, and charges the store for that."""
         store = self.store
         if store.level < KEPT_KEYS:
@@ -58,15 +65,18 @@ class PublishTables:
             kept, before = self.kept_keys, self.kept_keys.count
             if before >= limits.PUBLISH_KEYS_MAX:
                 kept.forget_due(time_ms, store.window_ms_max, 1)
-            kept.add(KeptKey(digest, time_ms, *id_), window_ms)
+            kept.add(KeptKey(digest, time_ms, *id_, store.accounts.tenants.owner_of(channel)), window_ms)
             growth = PUBLISH_KEY_COST * (kept.count - before)
         self.memory += growth  # `recount` would make a keyed publish a tenth slower
         store.charge(growth)
 
-    def remember_run(self, producer: bytes, first: int, count: int, id_: MessageId, time_ms: int) -> None:
+    def remember_run(
+        self, channel: bytes, producer: bytes, first: int, count: int, id_: MessageId, time_ms: int
+    ) -> None:
         """Records the first id of `count` messages that a producer has numbered, and charges the store for that."""
-        store = self.store
-        growth = self.sequences.add(producer, first, count, id_, time_ms, store.window_ms_max, store.epoch, store.level)
+        store, tenants = self.store, self.store.accounts.tenants
+        terms = store.window_ms_max, store.epoch, store.level
+        growth = self.sequences.add(producer, first, count, id_, time_ms, *terms, tenants.owner_of(channel), tenants)
         self.memory += growth
         store.charge(growth)
 
@@ -79,6 +89,7 @@ class ShardTables(PublishTables):
         "cursors",
         "hooks",
         "membership",
+        "owners",
         "presence",
         "receipts",
         "revocations",
@@ -91,6 +102,7 @@ class ShardTables(PublishTables):
 
     def __init__(self, store: Store) -> None:
         super().__init__(store)
+        self.owners = NO_OWNERS
         self.cursors = Cursors()  # the offsets of durable subscribers
         self.presence = PresenceState()  # the members of presence channels
         self.hooks = HookQueue()  # events that wait to be posted to webhooks
@@ -132,14 +144,41 @@ class ShardTables(PublishTables):
     def hooks_budget(self) -> int:
         return min(self.table_budget(limits.HOOKS_PART), self.hooks.memory + max(0, self.store.room))
 
-    def has_room_for_keys(self, count: int, time_ms: int) -> bool:
-        """True if the shard can keep `count` more idempotency keys. One key can also replace an expired key."""
+    def shared_budget(self, part: int) -> int:
+        """Returns the memory of a table from which shares are computed, however little the keys leave free."""
+        return self.table_budget(part) if self.store.level >= TENANTS else 0
+
+    @property
+    def shared_presence_budget(self) -> int:
+        store = self.store
+        return (
+            self.presence.budget(store.level, store.rules.shard_bytes_max, UNLIMITED) if store.level >= TENANTS else 0
+        )
+
+    def queue_hooks(self, hooks: Iterable[Hook], label: bytes) -> None:
+        self.hooks.add(hooks, self.hooks_budget, self.store.level, label, self.shared_budget(limits.HOOKS_PART))
+
+    def has_room_for_keys(self, count: int) -> bool:
+        """True if the shard can keep `count` more idempotency keys, whichever tenants they have."""
         store, kept = self.store, self.kept_keys
         if kept.count + count <= limits.PUBLISH_KEYS_MAX or store.level < KEPT_KEYS:
             return True
-        if PUBLISH_KEY_COST * count <= min(self.table_budget(limits.PUBLISH_KEYS_PART) - kept.memory, store.room):
-            return True
-        return count == 1 and kept.next_due_ms(store.window_ms_max) <= time_ms
+        return PUBLISH_KEY_COST * count <= min(self.table_budget(limits.PUBLISH_KEYS_PART) - kept.memory, store.room)
+
+    def without_share_of_keys(self, counts: Mapping[str, int], time_ms: int) -> str | None:
+        """Returns a tenant that may not add its number of new idempotency keys to the full table, if there is one.
+
+        A single key can also replace an expired key of its own tenant.
+        """
+        kept, tenants = self.kept_keys, self.store.accounts.tenants
+        due = kept.first_due(time_ms, self.store.window_ms_max)
+        if due is not None and sum(counts.values()) == 1 and (due.app in counts or tenants.count == 1):
+            return None
+        capacity = max(limits.PUBLISH_KEYS_MAX, self.table_budget(limits.PUBLISH_KEYS_PART) // PUBLISH_KEY_COST)
+        for app, count in counts.items():
+            if count > spare_in_table(kept.held.get(app, 0), kept.count, capacity, tenants):
+                return app
+        return None
 
     def forget_keys(self, time_ms: int) -> None:
         """Ends an entry: frees a bounded number of the idempotency keys whose window has ended."""
@@ -151,8 +190,15 @@ class ShardTables(PublishTables):
             self.memory -= freed
             self.store.charge(-freed)
 
-    def on_tenants(self) -> None:
-        """Charges the rows of the tables to their new owners, after the shard's tenants have changed."""
+    def on_tenants(self) -> Task[None]:
+        """Charges the rows of the tables to their new owners, after the shard's tenants have changed.
+
+        Idempotency keys and producers stay with their tenants until they expire. A revocation has its app's ID.
+        """
+        handover = Handover(self.owners, TableOwners(self.store.accounts.tenants))
+        for table in (self.cursors, self.presence, self.hooks, self.web_clients):
+            yield from table.hand_over(handover)
+        self.owners = handover.after
 
     def recount(self) -> None:
         """Charges the store for the tables. It must be called after one of them has changed."""
@@ -166,6 +212,7 @@ class ShardTables(PublishTables):
         before = self.memory
         self.recount()
         assert before == self.memory
+        assert self.owners.tenants.slots == self.store.accounts.tenants.slots
         self.publish_keys.invariants()
         self.kept_keys.invariants()
         self.sequences.invariants()

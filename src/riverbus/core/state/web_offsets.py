@@ -9,8 +9,9 @@ An offset expires when its client has been disconnected for WEB_AWAY_MS. Since f
 frees only a few expired offsets, and the remaining expired offsets are treated as missing.
 
 The table is full when the offsets fill their `budget` in bytes and number at least WEB_OFFSETS_MIN. The clients that
-have been disconnected longest are then evicted first. Since format version APP_SHARES, a full table keeps a reserve for
-the apps that did not fill it, and an app evicts only its own offsets.
+have been disconnected longest are then evicted first. With several apps, a full table still takes the offsets of an app
+that is within its share (table_shares.py), and any other app evicts only its own offsets. The parameter `shared` is the
+memory from which shares are computed, if that is more than `budget`.
 """
 
 from __future__ import annotations
@@ -21,10 +22,12 @@ from msgspec.structs import replace
 
 from riverbus import limits
 from riverbus.commands import WebClientAdmitted, WebClientLeft, WebClientOpen, WebClientsAt, WebClientsLost
-from riverbus.core.model.levels import APP_SHARES, DISTINCT_SOCKETS, KNOWN_SOCKETS, LEVEL, SCALED_TABLES
+from riverbus.core.loop.steps import Task
+from riverbus.core.model.levels import DISTINCT_SOCKETS, KNOWN_SOCKETS, LEVEL, SCALED_TABLES, TENANTS
 from riverbus.core.model.ordered import OrderedTable, SortedKeys
 from riverbus.core.model.presence import AdmittedOffset, Mark, WebOffset
-from riverbus.core.model.shares import EvictionOrder, Shares, owner_of
+from riverbus.core.model.shares import EvictionOrder, Shares
+from riverbus.core.state.table_shares import MOVED_ROW_US, NAMES_PER_US, NO_OWNERS, Handover
 from riverbus.limits import WEB_AWAY_MS, WEB_SOCKETS_MAX
 
 OFFSET_COST = 800
@@ -41,6 +44,7 @@ class WebOffsets:
         self.floors: dict[int, tuple[int, Mark]] = {}  # by origin: up to which number, and how far they have come
         self.opened = 0
         self.memory = 0
+        self._owners = NO_OWNERS
         self._shares = Shares()
         self._away_by_app = EvictionOrder()
         self.dropped = 0  # offsets that were refused or evicted; not replicated, like the next two
@@ -51,7 +55,9 @@ class WebOffsets:
     def away_memory(self) -> int:
         return self._away_by_app.memory
 
-    def open(self, command: WebClientOpen, time_ms: int, level: int = LEVEL, budget: int = 0) -> WebOffset | None:
+    def open(
+        self, command: WebClientOpen, time_ms: int, level: int = LEVEL, budget: int = 0, shared: int = 0
+    ) -> WebOffset | None:
         """Notes that a client has connected. It may be reported twice, or have been presumed lost with its node."""
         known = self._take(command.web_client, time_ms, level)
         mark = command.mark
@@ -67,7 +73,7 @@ class WebOffsets:
                 sockets = known.sockets
             mark, digests = self._resume_point(known)
             self._release(command.web_client, known)
-        elif not self._make_room(command.web_client, time_ms, level, budget):
+        elif not self._make_room(command.web_client, time_ms, level, budget, shared):
             return None
         self.opened += 1
         offset = WebOffset(mark, sockets, digests, self.opened, command.origin, 0)
@@ -75,11 +81,11 @@ class WebOffsets:
         self._put(command.web_client, offset)
         return offset
 
-    def leave(self, command: WebClientLeft, time_ms: int, level: int, budget: int) -> int:
+    def leave(self, command: WebClientLeft, time_ms: int, level: int, budget: int, shared: int = 0) -> int:
         """Notes that a client has left. It may have been presumed lost already, though its node was only cut off."""
         known = self._take(command.web_client, time_ms, level)
         if known is None:
-            if not command.mark or not self._make_room(command.web_client, time_ms, level, budget):
+            if not command.mark or not self._make_room(command.web_client, time_ms, level, budget, shared):
                 return 0
             offset = WebOffset((), (command.socket,), (), 0, 0, 0)
         else:
@@ -149,16 +155,17 @@ class WebOffsets:
                 return
             self._remove(web_client, offset)
 
-    def _make_room(self, newcomer: bytes, time_ms: int, level: int, budget: int) -> bool:
+    def _make_room(self, newcomer: bytes, time_ms: int, level: int, budget: int, shared: int) -> bool:
         """Evicts an offset if the table is full. False if that is impossible, because the clients are connected."""
         if len(self.offsets) < limits.WEB_OFFSETS_MIN or self.memory < budget:
             return True
         web_client = self.away.first() if self.away else None
-        has_forgotten = web_client is not None and _is_forgotten(self.offsets[web_client], time_ms)
-        if level >= APP_SHARES and not has_forgotten:
-            app = owner_of(newcomer)
-            capacity = max(budget, self.memory * limits.WEB_OFFSETS_MIN // max(1, len(self.offsets)))
-            if self._shares.has_room(app, capacity, limits.TABLES_SHARE_OF_FREE):
+        # From TENANTS on, the app that has filled the table does not inherit the room of another app's old offset.
+        takes_oldest = level < TENANTS and web_client is not None and _is_forgotten(self.offsets[web_client], time_ms)
+        if self._owners.have_shares(level) and not takes_oldest:
+            app = self._owners.of(newcomer)
+            capacity = max(budget, shared, self.memory * limits.WEB_OFFSETS_MIN // max(1, len(self.offsets)))
+            if self._owners.may_exceed(level, self._shares.held_by(app), self.memory, capacity):
                 return True
             web_client = self._longest_away(app)
         if web_client is None:
@@ -183,11 +190,34 @@ class WebOffsets:
             self.held[offset.origin] = SortedKeys(bytes)
         group = self.held[offset.origin] if offset.origin else self.away
         group.put(web_client, self._changes)
-        app, size = owner_of(web_client), _size(web_client, offset)
+        self._charge(self._owners.of(web_client), web_client, offset, self._changes)
+
+    def _charge(self, app: str, web_client: bytes, offset: WebOffset, number: int) -> None:
+        size = _size(web_client, offset)
         self.memory += size
         self._shares.add(app, size)
         if not offset.origin:
-            self._away_by_app.add(app, range(self._changes, self._changes + 1), size)
+            self._away_by_app.add(app, range(number, number + 1), size)
+
+    def _discharge(self, app: str, web_client: bytes, offset: WebOffset) -> None:
+        size = _size(web_client, offset)
+        self.memory -= size
+        self._shares.add(app, -size)
+        if not offset.origin:
+            number = self.away[web_client]
+            self._away_by_app.remove(app, range(number, number + 1), size)
+
+    def hand_over(self, handover: Handover) -> Task[None]:
+        """Charges the offsets to their new owners."""
+        order, step = self.offsets.order, limits.TABLE_ROWS_PER_STEP
+        for start in range(0, len(order), step) if handover.concerns(self._shares.held_by) else ():
+            for web_client in filter(handover.moves, order.between(start, start + step)):
+                offset = self.offsets[web_client]
+                self._discharge(handover.before.of(web_client), web_client, offset)
+                self._charge(handover.after.of(web_client), web_client, offset, order[web_client])
+                yield MOVED_ROW_US
+            yield step // NAMES_PER_US
+        self._owners = handover.after
 
     def _replace(self, web_client: bytes, known: WebOffset, offset: WebOffset) -> None:
         """Stores a changed offset of a client that stays at its origin, or stays away."""
@@ -203,12 +233,8 @@ class WebOffsets:
 
     def _release(self, web_client: bytes, offset: WebOffset) -> None:
         """Takes an offset out of the indexes and the memory counts, but leaves it in `offsets`."""
-        app, size = owner_of(web_client), _size(web_client, offset)
-        self.memory -= size
-        self._shares.add(app, -size)
+        self._discharge(self._owners.of(web_client), web_client, offset)
         if not offset.origin:
-            number = self.away[web_client]
-            self._away_by_app.remove(app, range(number, number + 1), size)
             self.away.discard(web_client)
             self._due_ms = 0  # the next in order may have left earlier, if `_replace` has moved it
             return
@@ -235,7 +261,8 @@ class WebOffsets:
         self.floors = {origin: (number, mark) for origin, number, mark in floors}
 
     def invariants(self) -> None:
-        assert self.memory == sum(_size(web_client, offset) for web_client, offset in self.offsets.items())
+        assert self.memory == self._shares.total
+        assert self._shares.matches((self._owners.of(name), _size(name, each)) for name, each in self.offsets.items())
         assert list(self.away) == [web_client for web_client, offset in self.offsets.items() if not offset.origin]
         held = {(offset.origin, web_client) for web_client, offset in self.offsets.items() if offset.origin}
         assert held == {(origin, web_client) for origin, web_clients in self.held.items() for web_client in web_clients}

@@ -87,7 +87,7 @@ def _may_refuse_a_producer(space: Keyspace, transaction: Transaction) -> bool:
         return False
     added = 0
     for command in transaction.commands:
-        if type(command) is commands.PublishRun and refuses_producer(space, command.producer):
+        if type(command) is commands.PublishRun and refuses_producer(space, command.channel, command.producer):
             return True
         if type(command) is commands.XAdd and command.producer is not None:
             added += 1

@@ -8,33 +8,34 @@ No key is forgotten early, because a retry would then be published twice. A full
   does not keep the keys of other rules.
 - A queue consists of chunks, to which keys are only appended. A snapshot copies the references to the chunks.
 
+A key stays charged to the tenant that owned its channel when it was used, because a digest does not tell the channel.
+
 All times are steady times (model/clock_steps.py).
 """
 
 from __future__ import annotations
 
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterator
 
 import msgspec
 
 from riverbus.core.model.rules import UNLIMITED
+from riverbus.core.model.tenants import OUTSIDE
 from riverbus.core.state.idempotency.keys import PUBLISH_KEY_COST
-from riverbus.messages import ErrorReply, MessageId
+from riverbus.messages import MessageId
 
 CHUNK_KEYS = 512
-TOO_MANY_KEYS = ErrorReply(
-    "OOM the idempotency keys of recent publishes fill their memory: nothing was published, try again when some expire"
-)
 
 
 class KeptKey(msgspec.Struct, gc=False, frozen=True, array_like=True):
-    """The digest of a channel and a key, when they were used, and the ID of their message."""
+    """The digest of a channel and a key, when they were used, the ID of their message, and its tenant."""
 
     digest: bytes
     time_ms: int
     ms: int
     seq: int
+    app: str = OUTSIDE
 
 
 class _Queue:
@@ -56,6 +57,7 @@ class _Queue:
 class KeptKeys:
     def __init__(self) -> None:
         self.count = 0
+        self.held = defaultdict[str, int](int)  # the number of keys of each tenant
         self.refused = 0  # new keys that did not fit; not replicated
         self._index: defaultdict[int, dict[bytes, KeptKey]] = defaultdict(dict)  # by the first byte of the digest
         self._queues: dict[int, _Queue] = {}  # by window
@@ -77,6 +79,7 @@ class KeptKeys:
             queue.chunks.append([])
         queue.chunks[-1].append(key)
         self.count += 1
+        self.held[key.app] += 1
         index = self._index[key.digest[0]]
         if (known := index.get(key.digest)) is None or known.time_ms < key.time_ms:  # a snapshot has them by queue
             index[key.digest] = key
@@ -88,6 +91,13 @@ class KeptKeys:
             due_ms = min(due_ms, queue.chunks[0][queue.head].time_ms + min(window_ms, window_ms_max))
         return due_ms
 
+    def first_due(self, time_ms: int, window_ms_max: int) -> KeptKey | None:
+        """Returns the key that `forget_due` would forget first, if any."""
+        for window_ms, queue in sorted(self._queues.items()):
+            if (key := queue.chunks[0][queue.head]).time_ms + min(window_ms, window_ms_max) <= time_ms:
+                return key
+        return None
+
     def forget_due(self, time_ms: int, window_ms_max: int, most: int) -> None:
         """Forgets up to `most` keys that have expired, in the same order on every replica."""
         for window_ms, queue in sorted(self._queues.items()):
@@ -95,6 +105,7 @@ class KeptKeys:
             while most and queue.chunks and (key := queue.chunks[0][queue.head]).time_ms <= cut_ms:
                 most -= 1
                 self.count -= 1
+                self.held[key.app] -= 1
                 if (index := self._index[key.digest[0]]).get(key.digest) is key:
                     del index[key.digest]
                 queue.head += 1
@@ -114,4 +125,5 @@ class KeptKeys:
     def invariants(self) -> None:
         queued = set(self._queued())
         assert self.count == len(queued)
+        assert Counter(self.held) == Counter(key.app for key in queued)
         assert all(key in queued for index in self._index.values() for key in index.values())

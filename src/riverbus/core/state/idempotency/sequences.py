@@ -11,6 +11,9 @@ If a producer's last stretch is evicted before the window ends, the producer bec
 window. Only its highest number is kept, which is enough to reject its retries. Below format version LASTING_PRODUCERS,
 the producer is forgotten entirely.
 
+A producer and its stretches are charged to the tenant of the channel of its first run. If there are too many stretches,
+a tenant evicts only its own, and none while it is within its share (table_shares.py).
+
 A snapshot copies only references to the producers. To keep the snapshot consistent, a producer's record is copied
 before its first change after the snapshot began.
 """
@@ -19,13 +22,18 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import deque
+from heapq import heappop, heappush, heapreplace
 from itertools import pairwise
 from typing import Literal, NamedTuple
 
 import msgspec
 
 from riverbus.core.model.levels import LASTING_PRODUCERS
+from riverbus.core.model.rules import UNLIMITED
+from riverbus.core.model.shares import Shares
+from riverbus.core.model.tenants import NO_APPS, OUTSIDE, Tenants
 from riverbus.core.state.idempotency.recency import RecencyMap
+from riverbus.core.state.table_shares import spare_in_table
 from riverbus.limits import PUBLISH_PRODUCERS_MAX, PUBLISH_PRODUCERS_MIN, PUBLISH_STRETCHES_MAX
 from riverbus.messages import MessageId
 
@@ -59,18 +67,51 @@ class RunProducer(msgspec.Struct, gc=False):
     stretches: list[Stretch]
     head: int = 0
     below: int = 0
+    app: str = OUTSIDE
 
     def copied(self, epoch: int) -> RunProducer:
-        return RunProducer(epoch, self.firsts[self.head :], self.stretches[self.head :], 0, self.below)
+        return RunProducer(epoch, self.firsts[self.head :], self.stretches[self.head :], 0, self.below, self.app)
 
 
 class Dormant(NamedTuple):
     below: int  # the producer may have used every number under this one
     time_ms: int  # of its last run
+    app: str = OUTSIDE
 
 
 # A part of a run: its offset, its size, and the id of its first message, or None if the part is new.
 Span = tuple[int, int, MessageId | Literal["forgotten"] | None]
+
+
+_Made = tuple[int, bytes, int, int]  # a stretch: its `number`, the name of its producer, its `first` and its time
+
+
+class _StretchOrder:
+    """The stretches of each tenant, the oldest first. A heap finds the oldest of all without visiting each tenant."""
+
+    def __init__(self) -> None:
+        self.by_app: dict[str, deque[_Made]] = {}
+        self._heap: list[tuple[int, str]] = []  # each tenant, with a number that is at most that of its oldest stretch
+
+    def add(self, app: str, made: _Made) -> None:
+        if app not in self.by_app:
+            self.by_app[app] = deque()
+            heappush(self._heap, (made[0], app))
+        self.by_app[app].append(made)
+
+    def with_expired(self, cut_ms: int) -> str | None:
+        """Returns the tenant of the oldest stretch, if that was made at or before `cut_ms`."""
+        heap = self._heap
+        while heap:
+            number, app = heap[0]
+            if not (made := self.by_app[app]):
+                heappop(heap)
+                del self.by_app[app]
+            elif made[0][0] != number:
+                heapreplace(heap, (made[0][0], app))
+            else:
+                return app if made[0][3] <= cut_ms else None
+        return None
 
 
 class Sequences:
@@ -82,7 +123,8 @@ class Sequences:
         self.count = 0  # stretches
         self.memory = 0
         self._next_number = 0
-        self._made: deque[tuple[bytes, int, int]] = deque()  # (name, first, time) in the order of `number`
+        self._made = _StretchOrder()
+        self._shares = Shares()  # the number of producers, with the dormant ones
 
     # --- what is known ------------------------------------------------------------------------------------------------
 
@@ -129,19 +171,42 @@ class Sequences:
         most = PUBLISH_PRODUCERS_MAX if fits_budget else PUBLISH_PRODUCERS_MIN
         if len(self.producers) + len(self.dormant) < most:
             return True
-        has_expired_stretch = self._made[0][2] <= cut_ms
-        return has_expired_stretch or self._expired_dormant(cut_ms) is not None
+        return self._made.with_expired(cut_ms) is not None or self._expired_dormant(cut_ms) is not None
+
+    def has_share(self, app: str, tenants: Tenants, shard_bytes: int) -> bool:
+        """True if a tenant may add a producer although the table is full."""
+        fitting = shard_bytes // (PRODUCER_COST + STRETCH_COST)
+        capacity = min(max(fitting, PUBLISH_PRODUCERS_MIN), PUBLISH_PRODUCERS_MAX)
+        return spare_in_table(self._shares.held_by(app), self._shares.total, capacity, tenants) > 0
+
+    def expire(self, cut_ms: int, epoch: int) -> None:
+        """Forgets a bounded number of the stretches and dormant producers that the window has passed."""
+        for _ in range(FORGET_STEPS):
+            if (app := self._made.with_expired(cut_ms)) is None:
+                break
+            self._forget(app, epoch, keeps_producer=False)
+        self._expire_dormant(cut_ms)
 
     def add(
-        self, name: bytes, first: int, count: int, id_: MessageId, time_ms: int, window_ms: int, epoch: int, level: int
+        self,
+        name: bytes,
+        first: int,
+        count: int,
+        id_: MessageId,
+        time_ms: int,
+        window_ms: int,
+        epoch: int,
+        level: int,
+        app: str = OUTSIDE,
+        tenants: Tenants = NO_APPS,
     ) -> int:
         """Remembers the ids of a new part, and forgets what is older than `window_ms`. Returns how `memory` grew."""
         producer = self.producers.get(name)
         before = self.memory
         if producer is None:
             below = 0 if self.dormant.get(name) is None else self._pop_dormant(name).below
-            producer = self.producers[name] = RunProducer(epoch, [], [], 0, below)
-            self.memory += PRODUCER_COST + len(name)
+            producer = self.producers[name] = RunProducer(epoch, [], [], 0, below, app)
+            self._charge(name, app, 1)
         elif producer.epoch != epoch:
             producer = self.producers[name] = producer.copied(epoch)
         self._add(name, producer, first, count, id_, time_ms)
@@ -150,13 +215,28 @@ class Sequences:
         kept = max(1, self.count - FORGET_STEPS)
         while self.count > kept:
             is_crowded = not are_lasting and len(self.producers) > PUBLISH_PRODUCERS_MIN
-            is_in_window = self._made[0][2] > cut_ms
-            if is_in_window and self.count <= PUBLISH_STRETCHES_MAX and not is_crowded:
+            if (oldest := self._made.with_expired(cut_ms)) is not None:
+                self._forget(oldest, epoch, keeps_producer=False)
+                continue
+            is_over = self.count > PUBLISH_STRETCHES_MAX or is_crowded
+            if not is_over or (victim := self._to_evict(producer.app, tenants)) is None:
                 break
-            self._forget(epoch, keeps_producer=are_lasting and is_in_window)
+            self._forget(victim, epoch, keeps_producer=are_lasting)
         if self.dormant:
             self._expire_dormant(cut_ms)
         return self.memory - before
+
+    def _to_evict(self, writer: str, tenants: Tenants) -> str | None:
+        """Returns the tenant that loses its oldest stretch after `writer` has added one to a full table, if any."""
+        if tenants.count == 1:
+            return self._made.with_expired(UNLIMITED)
+        older = len(self._made.by_app.get(writer, ())) - 1
+        return writer if older > 0 and not spare_in_table(older, self.count, PUBLISH_STRETCHES_MAX, tenants) else None
+
+    def _charge(self, name: bytes, app: str, sign: int) -> None:
+        """Counts a producer that is added, or with a `sign` of -1 removed."""
+        self.memory += sign * (PRODUCER_COST + len(name))
+        self._shares.add(app, sign)
 
     def _add(self, name: bytes, producer: RunProducer, first: int, count: int, id_: MessageId, time_ms: int) -> None:
         """Records the ids of a producer's consecutive sequence numbers, extending its last range if possible."""
@@ -172,25 +252,25 @@ class Sequences:
         position = len(firsts) if firsts and firsts[-1] < first else bisect_right(firsts, first, producer.head)
         firsts.insert(position, first)
         stretches.insert(position, stretch)
-        self._made.append((name, first, time_ms))
+        self._made.add(producer.app, (stretch.number, name, first, time_ms))
         self.count += 1
         self.memory += STRETCH_COST
 
-    def _forget(self, epoch: int, keeps_producer: bool) -> None:
-        """Drops the shard's oldest range of sequence numbers from the idempotency window.
+    def _forget(self, app: str, epoch: int, keeps_producer: bool) -> None:
+        """Drops a tenant's oldest range of sequence numbers from the idempotency window.
 
         With `keeps_producer`, a producer that has no other range keeps its highest number, so its retries are refused.
         """
-        name, first, _ = self._made.popleft()
+        _, name, first, _ = self._made.by_app[app].popleft()
         producer = self.producers[name]
         self.count -= 1
         self.memory -= STRETCH_COST
         if len(producer.firsts) - producer.head == 1:
             del self.producers[name]
-            self.memory -= PRODUCER_COST + len(name)
+            self._charge(name, app, -1)
             if keeps_producer:
                 last = producer.stretches[-1]
-                self.put_dormant(name, Dormant(max(producer.below, last.first + last.count), last.time_ms))
+                self.put_dormant(name, Dormant(max(producer.below, last.first + last.count), last.time_ms, app))
             return
         if producer.epoch != epoch:
             producer = self.producers[name] = producer.copied(epoch)
@@ -214,14 +294,15 @@ class Sequences:
     def put_dormant(self, name: bytes, dormant: Dormant) -> None:
         """Adds a producer of which only the highest sequence number is kept, so that its retries are refused.
 
-        They must come in the order of their last runs.
+        Dormant producers expire in the order in which they were added, so one can outlast its window by another window.
         """
         self.dormant.put(name, dormant)
-        self.memory += PRODUCER_COST + len(name)
+        self._charge(name, dormant.app, 1)
 
     def _pop_dormant(self, name: bytes) -> Dormant:
-        self.memory -= PRODUCER_COST + len(name)
-        return self.dormant.pop(name)
+        dormant = self.dormant.pop(name)
+        self._charge(name, dormant.app, -1)
+        return dormant
 
     def _expired_dormant(self, cut_ms: int) -> bytes | None:
         """Returns the name of the oldest dormant producer, if the window has passed it."""
@@ -238,12 +319,12 @@ class Sequences:
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
-    def restore(self, name: bytes, below: int, stretches: list[Stretch]) -> None:
+    def restore(self, name: bytes, below: int, stretches: list[Stretch], app: str = OUTSIDE) -> None:
         """Takes a part of a producer from a snapshot. After the last part, call `finish`. Raises ValueError."""
         producer = self.producers.get(name)
         if producer is None:
-            producer = self.producers[name] = RunProducer(0, [], [], 0, below)
-            self.memory += PRODUCER_COST + len(name)
+            producer = self.producers[name] = RunProducer(0, [], [], 0, below, app)
+            self._charge(name, app, 1)
         for stretch in stretches:
             if producer.firsts and stretch.first < producer.stretches[-1].first + producer.stretches[-1].count:
                 raise ValueError(f"numbers of producer {name!r} are not in order")
@@ -258,19 +339,23 @@ class Sequences:
         made.sort(key=lambda item: item[0])
         if any(one[0] == other[0] for one, other in pairwise(made)):
             raise ValueError("two runs of one number")
-        self._made = deque((name, each.first, each.time_ms) for _, name, each in made)
+        for number, name, each in made:
+            self._made.add(self.producers[name].app, (number, name, each.first, each.time_ms))
         self._next_number = made[-1][0] + 1 if made else 0
 
     def invariants(self) -> None:
-        known = {}
+        known: dict[str, list[_Made]] = {}
         for name, producer in self.producers.items():
             live = producer.stretches[producer.head :]
             assert live
             assert [each.first for each in live] == producer.firsts[producer.head :]
             assert all(one.first + one.count <= other.first for one, other in pairwise(live))
-            known.update({each.number: (name, each.first, each.time_ms) for each in live})
-        assert [known[number] for number in sorted(known)] == list(self._made)
-        assert self.count == len(self._made)
+            known.setdefault(producer.app, []).extend((it.number, name, it.first, it.time_ms) for it in live)
+        queued = {app: list(made) for app, made in self._made.by_app.items() if made}
+        assert queued == {app: sorted(made) for app, made in known.items()}
+        assert self.count == sum(map(len, queued.values()))
+        apps = [*(each.app for each in self.producers.values()), *(each.app for _, each in self.dormant.items())]
+        assert self._shares.matches((app, 1) for app in apps)
         names = [*self.producers, *(name for name, _ in self.dormant.items())]
         assert len(names) == len(set(names))
         assert self.memory == STRETCH_COST * self.count + sum(PRODUCER_COST + len(name) for name in names)

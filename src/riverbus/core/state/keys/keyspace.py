@@ -229,7 +229,7 @@ class Keyspace(BaseKeyspace):
         return b"%b@%d" % (self.entry.tag, self.steady_ms) if self.level >= HOOK_PROGRESS else self.entry.tag
 
     def queue_hook(self, hook: Hook) -> None:
-        self.tables.hooks.add([hook], self.tables.hooks_budget, self.level, self.hook_label)
+        self.tables.queue_hooks([hook], self.hook_label)
         self.tables.recount()
 
     def _file_on_disk(self, key: StreamKey, is_there: bool) -> None:

@@ -21,18 +21,20 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
-from itertools import chain, islice, pairwise
+from itertools import chain, islice, pairwise, starmap
+from sys import intern
 from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 from msgspec.msgpack import Decoder, decode
-from msgspec.structs import astuple
+from msgspec.structs import astuple, replace
 
 from riverbus._native import Deque, Table
 from riverbus.commands import DurableTarget, Hook
 from riverbus.commands.bounds import Count
 from riverbus.core.access.apps import AppRow
 from riverbus.core.access.replicated import encode_users
+from riverbus.core.loop.steps import whole
 from riverbus.core.model.clock_steps import ClockSteps
 from riverbus.core.model.known_scripts import script_digest
 from riverbus.core.model.levels import LEVEL, fault_of
@@ -41,10 +43,11 @@ from riverbus.core.model.membership import Membership
 from riverbus.core.model.presence import Mark
 from riverbus.core.model.receipts import Receipt
 from riverbus.core.model.slots import PARTITIONS
+from riverbus.core.model.tenants import OUTSIDE
 from riverbus.core.state.channels.base import DatabaseFlush
 from riverbus.core.state.channels.windows import RestoreGap, RestoreGaps
 from riverbus.core.state.collections.common import chunks_of
-from riverbus.core.state.cursors import Cursor, FrozenCursor, Owner
+from riverbus.core.state.cursors import Cursor, FrozenCursor, Lapse, Owner
 from riverbus.core.state.idempotency import sequences
 from riverbus.core.state.idempotency.kept_keys import KeptKey
 from riverbus.core.state.idempotency.keys import Producers, Used
@@ -185,6 +188,7 @@ class _Sequences(NamedTuple):
     name: bytes
     below: int
     stretches: list[tuple[int, int, int, int, int, int]]  # the fields of a `Stretch`
+    app: str = OUTSIDE
 
 
 class _Hooks(NamedTuple):
@@ -227,7 +231,7 @@ def keyspace_records(space: Keyspace) -> Iterator[Record]:
         SEQUENCES: _sequence_payloads(tables.sequences.producers.copy()),
         DORMANT: _dormant_payloads(tables.sequences.dormant.frozen().items()),
         CURSORS: _cursor_payloads(tables.cursors.frozen()),
-        LAPSED: map(_encode, _parts(tuple(tables.cursors.lapsed.items()))),
+        LAPSED: (_encode(list(map(_with_app, some))) for some in _parts(tuple(tables.cursors.lapsed.values()))),
         USERS: map(encode_users, _parts(list(tables.users.users.values()))),  # a user never changes: it is replaced
         CLUSTER: [_encode(cluster)] if cluster != _Cluster(1, None) else [],
         SETTINGS: [_encode(tables.settings)] if tables.settings else [],
@@ -247,7 +251,7 @@ def keyspace_records(space: Keyspace) -> Iterator[Record]:
         EXPIRY_HOLDS: [_encode(space.expiry_holds)] if space.expiry_holds else [],
         CLOCK: [_encode((space.store.clock, space.store.restore_gaps.jumps))] if space.store.clock.taken else [],
         RECEIPT: map(_encode, list(tables.receipts.values())),
-        KEPT_KEYS: map(_encode, tables.kept_keys.frozen()),
+        KEPT_KEYS: starmap(_kept_payload, tables.kept_keys.frozen()),
         HOOK_OUTAGES: [] if hooks.first_report_ms is None else [_encode((hooks.first_report_ms, hooks.outages))],
         HOOK_PROGRESS: map(_encode, _row_parts(hooks.progress.frozen().items())),
     }
@@ -282,15 +286,24 @@ def _used_parts(used: dict[bytes, Used]) -> Iterator[tuple[_UsedItem, ...]]:
         yield tuple([(key, each.time_ms, each.ms, each.seq) for key, each in some])
 
 
+def _with_app(row: tuple[object, ...]) -> tuple[object, ...]:
+    """Returns a row whose last field is its tenant. That field is left out if it is empty, as level 15 lacks it."""
+    return row if row[-1] else row[:-1]
+
+
+def _kept_payload(window_ms: int, keys: list[KeptKey]) -> bytes:
+    return _encode((window_ms, list(map(_with_app, map(astuple, keys)))))
+
+
 def _sequence_payloads(producers: dict[bytes, sequences.RunProducer]) -> Iterator[bytes]:
     for name, producer in producers.items():
         for stretches in _parts(producer.stretches[producer.head :]):
-            yield _encode(_Sequences(name, producer.below, list(map(astuple, stretches))))
+            yield _encode(_with_app(_Sequences(name, producer.below, list(map(astuple, stretches)), producer.app)))
 
 
 def _dormant_payloads(producers: Iterator[tuple[bytes, sequences.Dormant]]) -> Iterator[bytes]:
     while some := list(islice(producers, ITEMS_PER_RECORD)):
-        yield _encode(some)
+        yield _encode([(name, _with_app(dormant)) for name, dormant in some])
 
 
 def _cursor_payloads(owners: list[tuple[Owner, list[tuple[DurableTarget, Cursor]]]]) -> Iterator[bytes]:
@@ -419,8 +432,8 @@ class KeyspaceRestore:
         elif kind == KEPT_KEYS:
             self._take_kept_keys(payload)
         elif kind == SEQUENCES:
-            name, below, stretches = decode(payload, type=_Sequences)
-            self._space.tables.sequences.restore(name, below, [sequences.Stretch(*fields) for fields in stretches])
+            name, below, rows, app = decode(payload, type=_Sequences)
+            self._space.tables.sequences.restore(name, below, list(starmap(sequences.Stretch, rows)), intern(app))
         elif kind == RECEIPT:
             receipt = decode(payload, type=Receipt)
             self._space.tables.receipts[receipt.header.outbox] = receipt
@@ -433,7 +446,7 @@ class KeyspaceRestore:
         if kind == CURSORS:
             tables.cursors.restore(decode(payload, type=tuple[FrozenCursor, ...]))
         elif kind == LAPSED:
-            tables.cursors.lapsed.update(decode(payload, type=tuple[tuple[bytes, MessageId], ...]))
+            tables.cursors.add_lapses(decode(payload, type=list[Lapse]))
         elif kind == PRESENCE:
             tables.presence.restore(decode(payload, type=tuple[FrozenRoom, ...]))
         elif kind == COUNTED:
@@ -508,6 +521,7 @@ class KeyspaceRestore:
 
     def _take_head(self, payload: bytes) -> None:
         self._announced = decode(payload, type=_Keyspace)
+        whole(self._space.tables.on_tenants())  # the snapshot's tenants precede this record
         for number, index in self._announced.forgotten:
             if not 0 <= number < PARTITIONS:
                 raise ValueError(f"partition {number} is out of range")
@@ -534,7 +548,7 @@ class KeyspaceRestore:
         for key in keys:
             if not key.digest:
                 raise ValueError("an empty digest")
-            self._space.tables.kept_keys.add(key, window_ms)
+            self._space.tables.kept_keys.add(replace(key, app=intern(key.app)) if key.app else key, window_ms)
 
     def _take_dormant(self, payload: bytes) -> None:
         known = self._space.tables.sequences

@@ -16,6 +16,7 @@ from xxhash import xxh3_128_digest
 from riverbus._native import Channel, Run
 from riverbus.commands import APART_PREFIX, XAdd
 from riverbus.core.model.levels import DERIVED_NODES, STREAM_ORIGINS
+from riverbus.core.model.shortages import TOO_MANY_PRODUCERS
 from riverbus.core.state import replies
 from riverbus.core.state.channels.history import Id
 from riverbus.core.state.keys import stream_generations
@@ -241,7 +242,7 @@ def _duplicate_or_refusal(space: BaseKeyspace, key: StreamKey | None, producer: 
             key.producers.duplicates += 1
             return first.to_bytes()
         if not key.producers.has_room_for(producer, now_ms):
-            return replies.TOO_MANY_PRODUCERS
+            return TOO_MANY_PRODUCERS
     if not space.admits_stream(command.key, COST_MAX):  # producers are kept in memory, even for a stream on disk
         return space.store.refusal
     return None
