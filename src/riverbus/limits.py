@@ -646,10 +646,9 @@ TABLE_ROWS_PER_STEP = 256  # rows that one step changes or sends: some 5 ms amon
 ROW_WORK = 5  # a change of an offset or a revocation takes as long as so many small writes
 EXPIRED_WHEN_FULL = 32  # revocations that a write frees before it is refused: a millisecond
 
-# An app may hold so many times what is free (core/model/shares.py). The first three have a reserve beyond their limit:
-# with 8, an eighth of it. A change of the first two needs a level.
-REVOCATIONS_SHARE_OF_FREE = 1  # a ban matters more than this memory
-TABLES_SHARE_OF_FREE = 8  # presence and the offsets of web clients, which take memory from keys
+# At levels 13 to 15, an app may hold so many times what is free of a table (core/state/table_shares.py).
+REVOCATIONS_SHARE_OF_FREE = 1
+TABLES_SHARE_OF_FREE = 8  # presence and the offsets of web clients
 PROCESS_SHARE_OF_FREE = 4  # request bodies, messages that wait for a provider's keys, and the rate of hooks
 WEB_CLIENTS_SHARE_OF_FREE = 15  # 15/16 of `limits.sessions`. File descriptors end there, so it has no reserve
 

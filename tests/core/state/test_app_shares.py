@@ -1,4 +1,4 @@
-"""One app can't use up a replicated table. An older log replays as it did, and a snapshot changes no share."""
+"""Logs of levels 12 to 15 replay with the shares that tables had then. test_table_shares.py has the present rule."""
 
 import pytest
 
@@ -14,14 +14,14 @@ from riverbus.commands import (
     WebClientOpen,
     WithdrawAccess,
 )
-from riverbus.core.model.levels import APP_SHARES
+from riverbus.core.model.levels import APP_SHARES, TENANTS
 from riverbus.core.model.rules import Rules
-from riverbus.core.model.shares import owner_of
 from riverbus.core.state.restore import Restore
+from riverbus.core.state.table_shares import NO_OWNERS
 from tests.core.state.shard import Shard, limit_table
 
 ROWS = 32
-both_levels = pytest.mark.parametrize("level", [APP_SHARES - 1, APP_SHARES])
+both_levels = pytest.mark.parametrize("level", [APP_SHARES - 1, APP_SHARES, TENANTS - 1])
 
 
 @pytest.fixture(autouse=True)
@@ -63,7 +63,7 @@ def test_a_full_table_has_a_bounded_reserve_for_other_apps(level, add, reserved)
 
 
 def test_an_app_does_not_inherit_the_expired_revocations_of_another() -> None:
-    shard, day_ms = Shard(), 1000 * limits.TOKEN_TTL_S_MAX
+    shard, day_ms = Shard(level=APP_SHARES), 1000 * limits.TOKEN_TTL_S_MAX
     shard.tick(2 * day_ms)
     assert all(ban(shard, 1, user) for user in range(ROWS))
     assert shard.do(RevokeTokens("2", "long ago", 1)) == 1
@@ -94,7 +94,7 @@ def test_the_app_with_the_most_hooks_loses_its_oldest(level, name, room) -> None
 
 def test_a_colon_in_the_id_of_a_user_makes_no_other_app() -> None:
     names = b"7:#server-to-user-a:b", b"#server-to-user-a:b", b"news"
-    assert list(map(owner_of, names)) == ["7", "", ""]
+    assert list(map(NO_OWNERS.of, names)) == ["7", "", ""]
 
 
 @both_levels

@@ -208,7 +208,7 @@ def test_the_newest_lapses_are_kept_and_are_in_a_snapshot(
     for number in range(5):
         shard.do(save(1, DurableTarget("channel", b"%d" % number), at(number)))
     lapsed = shard.machine.keyspace.tables.cursors.lapsed
-    assert [id_.ms for id_ in lapsed.values()] == [2, 3][:remembered]
+    assert [lapse.id.ms for lapse in lapsed.values()] == [2, 3][:remembered]
     assert shard.machine.keyspace.tables.cursors.forgotten == remembered
     writer, restore = shard.machine.begin_snapshot(), Restore(FOREVER)
     while (piece := writer.next_slice(300)) is not None:

@@ -66,4 +66,4 @@ class Tenants:
         return Tenants([slots.get(at) for at in range(1 + max(slots, default=-1))])
 
 
-NO_APPS = Tenants()
+NO_APPS: Tenants = Tenants()

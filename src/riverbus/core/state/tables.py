@@ -40,14 +40,17 @@ FORGOTTEN_PER_ENTRY = 2048  # idempotency keys, which takes about a millisecond
 class PublishTables:
     """The tables that deduplicate publishes. They are the only ones that a draft has, too."""
 
-    __slots__ = ("kept_keys", "memory", "publish_keys", "sequences", "store")
+    __slots__ = ("kept_keys", "publish_keys", "sequences", "store")
 
     def __init__(self, store: BaseStore) -> None:
         self.store = store
-        self.memory = 0  # what the store is charged for the tables
         self.publish_keys = PublishKeys()
         self.kept_keys = KeptKeys()
         self.sequences = Sequences()
+
+    @property
+    def memory(self) -> int:
+        return self.store.table_bytes
 
     def find_publish(self, digest: bytes, time_ms: int, window_ms: int) -> MessageId | None:
         """Returns the ID of the publish that has used this idempotency key within the window, if any."""
@@ -67,7 +70,7 @@ class PublishTables:
                 kept.forget_due(time_ms, store.window_ms_max, 1)
             kept.add(KeptKey(digest, time_ms, *id_, store.accounts.tenants.owner_of(channel)), window_ms)
             growth = PUBLISH_KEY_COST * (kept.count - before)
-        self.memory += growth  # `recount` would make a keyed publish a tenth slower
+        store.table_bytes += growth  # `recount` would make a keyed publish a tenth slower
         store.charge(growth)
 
     def remember_run(
@@ -77,7 +80,7 @@ class PublishTables:
         store, tenants = self.store, self.store.accounts.tenants
         terms = store.window_ms_max, store.epoch, store.level
         growth = self.sequences.add(producer, first, count, id_, time_ms, *terms, tenants.owner_of(channel), tenants)
-        self.memory += growth
+        store.table_bytes += growth
         store.charge(growth)
 
 
@@ -187,7 +190,7 @@ class ShardTables(PublishTables):
         if self.publish_keys.count:
             self.publish_keys.drop_expired(time_ms - self.store.window_ms_max)
         if freed := PUBLISH_KEY_COST * (before - self.kept_keys.count - self.publish_keys.count):
-            self.memory -= freed
+            self.store.table_bytes -= freed
             self.store.charge(-freed)
 
     def on_tenants(self) -> Task[None]:
@@ -205,8 +208,8 @@ class ShardTables(PublishTables):
         held = self.publish_keys.memory + self.sequences.memory + self.cursors.memory + self.presence.memory
         held += self.kept_keys.memory + self.hooks.memory + self.web_clients.memory
         held += self.users.size_bytes
-        self.store.charge(held - self.memory)
-        self.memory = held
+        self.store.charge(held - self.store.table_bytes)
+        self.store.table_bytes = held
 
     def invariants(self) -> None:
         before = self.memory

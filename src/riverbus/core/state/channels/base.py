@@ -66,6 +66,7 @@ class BaseStore(ChannelStore, ABC):
         self.level = 1
         self.window_ms_max = 0  # the longest time for which a rule remembers idempotency keys
         self.stream_key_bytes = 0  # the part of `key_bytes` that streams have; a draft's is not kept exact
+        self.table_bytes = 0  # the part of `explicit_bytes` that the tables have (tables.py)
         self.hidden = 0  # streams in the catalog that FLUSHALL has deleted, and no sweep has freed yet
         self.database_flushes: dict[int, DatabaseFlush] = {}  # by database
         self.disk_refusals = 0  # appends refused at `stored_max`; not replicated

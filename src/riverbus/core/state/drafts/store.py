@@ -38,6 +38,7 @@ class DraftStore(BaseStore):
         real = self._real
         self.memory_max, self.explicit_bytes = real.memory_max, real.explicit_bytes
         self.stored_max, self.stored_bytes = real.stored_max, real.stored_bytes
+        self.table_bytes = real.table_bytes
         self.accounts = real.accounts
         self.ledger.has_caps = real.accounts.has_caps
 

@@ -309,7 +309,9 @@ class BaseKeyspace(ABC):
         store = self.store
         account = store.accounts.account_of(name)
         held = account.streams + account.keys + store.growth.memory
-        room = spare(held, store.explicit_bytes, store.memory_budget, store.accounts.tenants.count)
+        # Tables have shares of their own. If they also used up the margin, one app's rows would refuse all other apps.
+        total = min(store.explicit_bytes, max(store.memory_budget, store.explicit_bytes - store.table_bytes))
+        room = spare(held, total, store.memory_budget, store.accounts.tenants.count)
         return 0 < room >= memory or store.refuse(Shortage(store.accounts.app_of(account), Lack.MEMORY))
 
     def _is_within_cap(self, name: bytes, size: int, on_disk: bool = False) -> bool:
