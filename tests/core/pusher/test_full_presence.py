@@ -6,7 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from riverbus import limits
-from riverbus.commands import PresenceMember, PresenceUpdate
+from riverbus.commands import PresenceMember, PresenceUpdate, TenantsChange
+from riverbus.core.model.tenants import tenant_of
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher import users
 from riverbus.core.pusher.withdrawals import withdraw
@@ -96,7 +97,10 @@ def test_a_member_stays_out_if_the_same_entry_makes_room_after_it(full):
 
 
 def test_a_member_of_another_app_still_joins(full):
-    page = Browser(full.pusher, replace(APP, id="2", prefix=b"2:"))
+    other = replace(APP, id="2", key="other", prefix=b"2:", stream_prefix=b"2:")
+    submit_one(full.home.engine, 0, TenantsChange((tenant_of(HOOKED), tenant_of(other))))
+    full.home.settle()
+    page = Browser(full.pusher, other)
     enter(page, "ann")
     full.home.settle()
     assert [event for event, _ in told(page)] == ["subscription_succeeded"]

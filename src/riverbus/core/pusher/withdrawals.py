@@ -127,7 +127,7 @@ class _WithdrawalCall:
 
 def _failure_of(write: object) -> Outcome:
     if isinstance(write, ErrorReply):
-        return BadRequest(Cause.REVOCATIONS_FULL(problem=write.text.removeprefix("ERR ")))
+        return BadRequest(Cause.REVOCATIONS_FULL(problem=write.text.partition(" ")[2]))
     return write if isinstance(write, BusError) else None
 
 

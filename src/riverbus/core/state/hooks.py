@@ -16,7 +16,7 @@ from riverbus.core.model.ordered import OrderedTable, SortedKeys
 from riverbus.core.model.presence import MemberChange
 from riverbus.core.model.runs import runs_of
 from riverbus.core.model.shares import EvictionOrder
-from riverbus.core.state.table_shares import MOVED_ROW_US, NAMES_PER_US, NO_OWNERS, Handover
+from riverbus.core.state.table_shares import MOVED_ROW_US, NO_OWNERS, Handover
 
 HOOK_COST = 300  # the memory of a hook without its texts: here, and in the leader's index for one webhook
 PROGRESS_COST = 60  # the memory of a hook's row in `progress`, for each webhook in the row
@@ -128,7 +128,7 @@ class HookQueue:
                         order.remove(app, run, size)
                         order.add(handover.after.of(row[1].channel), run, size)
                     yield MOVED_ROW_US
-            yield step // NAMES_PER_US
+            yield step
         self._owners = handover.after
 
     def capacity(self, budget: int) -> int:

@@ -33,7 +33,7 @@ from riverbus.core.model.rules import UNLIMITED
 from riverbus.core.model.shares import Shares
 from riverbus.core.model.typed_table import TypedTable
 from riverbus.core.state.rooms import FrozenRoom, Room, RoomTable, RoomView, Row, key_of, pair_of
-from riverbus.core.state.table_shares import MOVED_ROW_US, NAMES_PER_US, NO_OWNERS, Handover
+from riverbus.core.state.table_shares import MOVED_ROW_US, NO_OWNERS, Handover
 
 MEMBER_COST = 600  # the memory of an origin that holds a member, without names and info
 ROOM_COST = 400
@@ -131,7 +131,7 @@ class PresenceState:
                     self._shares.add(handover.before.of(channel), -size)
                     self._shares.add(handover.after.of(channel), size)
                     yield MOVED_ROW_US
-            yield step // NAMES_PER_US
+            yield step
         self._owners = handover.after
 
     def _sizes_in(self, channel: bytes) -> Iterator[int]:

@@ -19,8 +19,7 @@ from riverbus.core.model.levels import APP_SHARES, TENANTS
 from riverbus.core.model.shares import spare
 from riverbus.core.model.tenants import NO_APPS, Tenants
 
-NAMES_PER_US = 2  # that a `Handover` examines
-MOVED_ROW_US = 10
+MOVED_ROW_US = 15  # to charge a row to another tenant. To examine a name takes one microsecond
 
 
 class TableOwners:
@@ -57,7 +56,7 @@ def _old_owner_of(name: bytes) -> str:
     return head.decode("latin-1") if is_prefix else ""
 
 
-NO_OWNERS = TableOwners(NO_APPS)
+NO_OWNERS: TableOwners = TableOwners(NO_APPS)
 
 
 class Handover:

@@ -77,9 +77,19 @@ class PublishTables:
         self, channel: bytes, producer: bytes, first: int, count: int, id_: MessageId, time_ms: int
     ) -> None:
         """Records the first id of `count` messages that a producer has numbered, and charges the store for that."""
-        store, tenants = self.store, self.store.accounts.tenants
-        terms = store.window_ms_max, store.epoch, store.level
-        growth = self.sequences.add(producer, first, count, id_, time_ms, *terms, tenants.owner_of(channel), tenants)
+        store = self.store
+        growth = self.sequences.add(
+            producer,
+            first,
+            count,
+            id_,
+            time_ms,
+            store.window_ms_max,
+            store.epoch,
+            store.level,
+            channel,
+            store.accounts.tenants,
+        )
         store.table_bytes += growth
         store.charge(growth)
 

@@ -27,7 +27,7 @@ from riverbus.core.model.levels import DISTINCT_SOCKETS, KNOWN_SOCKETS, LEVEL, S
 from riverbus.core.model.ordered import OrderedTable, SortedKeys
 from riverbus.core.model.presence import AdmittedOffset, Mark, WebOffset
 from riverbus.core.model.shares import EvictionOrder, Shares
-from riverbus.core.state.table_shares import MOVED_ROW_US, NAMES_PER_US, NO_OWNERS, Handover
+from riverbus.core.state.table_shares import MOVED_ROW_US, NO_OWNERS, Handover
 from riverbus.limits import WEB_AWAY_MS, WEB_SOCKETS_MAX
 
 OFFSET_COST = 800
@@ -216,7 +216,7 @@ class WebOffsets:
                 self._discharge(handover.before.of(web_client), web_client, offset)
                 self._charge(handover.after.of(web_client), web_client, offset, order[web_client])
                 yield MOVED_ROW_US
-            yield step // NAMES_PER_US
+            yield step
         self._owners = handover.after
 
     def _replace(self, web_client: bytes, known: WebOffset, offset: WebOffset) -> None:

@@ -197,7 +197,7 @@ class Sequences:
         window_ms: int,
         epoch: int,
         level: int,
-        app: str = OUTSIDE,
+        channel: bytes = b"",
         tenants: Tenants = NO_APPS,
     ) -> int:
         """Remembers the ids of a new part, and forgets what is older than `window_ms`. Returns how `memory` grew."""
@@ -205,8 +205,8 @@ class Sequences:
         before = self.memory
         if producer is None:
             below = 0 if self.dormant.get(name) is None else self._pop_dormant(name).below
-            producer = self.producers[name] = RunProducer(epoch, [], [], 0, below, app)
-            self._charge(name, app, 1)
+            producer = self.producers[name] = RunProducer(epoch, [], [], 0, below, tenants.owner_of(channel))
+            self._charge(name, producer.app, 1)
         elif producer.epoch != epoch:
             producer = self.producers[name] = producer.copied(epoch)
         self._add(name, producer, first, count, id_, time_ms)
