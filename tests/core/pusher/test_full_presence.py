@@ -6,8 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from riverbus import limits
-from riverbus.commands import PresenceMember, PresenceUpdate, TenantsChange
-from riverbus.core.model.tenants import tenant_of
+from riverbus.commands import PresenceMember, PresenceUpdate
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher import users
 from riverbus.core.pusher.withdrawals import withdraw
@@ -97,9 +96,10 @@ def test_a_member_stays_out_if_the_same_entry_makes_room_after_it(full):
 
 
 def test_a_member_of_another_app_still_joins(full):
-    other = replace(APP, id="2", key="other", prefix=b"2:", stream_prefix=b"2:")
-    submit_one(full.home.engine, 0, TenantsChange((tenant_of(HOOKED), tenant_of(other))))
-    full.home.settle()
+    other = replace(APP, id="2", prefix=b"2:")  # `enter` signs with the key of APP
+    full.home.engine.pusher.configure([HOOKED, replace(other, key="other")])
+    full.home.advance(2)
+    assert full.machine.store.accounts.tenants.count == 3
     page = Browser(full.pusher, other)
     enter(page, "ann")
     full.home.settle()

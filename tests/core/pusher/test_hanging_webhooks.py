@@ -7,8 +7,9 @@ import pytest
 from msgspec.structs import replace
 
 from riverbus import limits
-from riverbus.commands import Hook, HooksSent, QueueHooks
+from riverbus.commands import Hook, HooksSent, QueueHooks, TenantsChange
 from riverbus.core.model.counters import HOOK_REFUSED
+from riverbus.core.model.tenants import tenant_of
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher.ports import HookAnswer
 from riverbus.core.state.hooks import HOOK_COST
@@ -26,7 +27,9 @@ class Site:
         self.node = FakeNode()
         app = replace(APP, webhooks=(Webhook(url=URL),))
         self.pusher = edge_of(self.node, app)
-        self.pusher.configure([app, replace(app, id="2", key="two", prefix=b"2:")])
+        apps = [app, replace(app, id="2", key="two", prefix=b"2:")]
+        self.pusher.configure(apps)
+        submit_one(self.node, 0, TenantsChange(tuple(map(tenant_of, apps))))  # a fake node has no `TenantKeeper`
         self.pusher.hooks.poster = self
         self.taken = 0
 
