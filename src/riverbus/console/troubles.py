@@ -15,11 +15,13 @@ from collections.abc import Iterable, Iterator, Mapping
 from riverbus.console import backups, detectors, headroom, outboxes, webhooks
 from riverbus.console.detectors import Alert, Fields, Trouble, Warned
 from riverbus.console.facts import Facts
+from riverbus.core.model.app_usage import OUTSIDE_LABEL
 from riverbus.core.model.budgets import BUDGETS, LOOP_MINUTES, LOOP_REMEDIES, LOOP_WARNS_ABOVE, OF_CLUSTER, OR_DELETE
 from riverbus.core.model.counters import CLIENTS_MEMORY, REPLIES_UNREAD, TOO_MANY_CURSORS, WINDOW_PASSED
 from riverbus.core.pusher.provider_keys import FAILING_JWKS
 from riverbus.core.pusher.served_apps import UNSERVED_APPS
 from riverbus.core.sessions.relay_problems import RELAY_OF
+from riverbus.core.storage.retention import APP_STORAGE
 
 
 def _other_warnings(facts: Facts) -> Iterator[Fields]:
@@ -47,6 +49,15 @@ def _by_label(label: str, texts: Mapping[str, str]) -> str:
     return "".join(f'{{{{ if eq $labels.{label} "{value}" }}}}{text}{{{{ end }}}}' for value, text in texts.items())
 
 
+def _largest_app(medium: str) -> str:
+    """Returns a template with which Prometheus names the app that stores the most in a medium, if there are apps."""
+    stored = f"riverbus_app_stored_bytes{{job='%s', medium=~'{medium}', app_id!='{OUTSIDE_LABEL}'}}"
+    query = f"topk(1, sum by (app_id) (max by (app_id, medium) ({stored})))"
+    words = " (the largest app is {{ .Labels.app_id }})"
+    return f'{{{{ range printf "{query}" $labels.job | query }}}}{words}{{{{ end }}}}'
+
+
+_LARGEST_BY_BUDGET = {name: _largest_app("|".join(media)) for name, media in detectors.MEDIA.items()}
 _GUIDE = "See docs/operate/growing.md"
 _WITH_OWN_ALERT = ("stored", "files")
 _REMEDIES = {name: budget.remedy for name, budget in BUDGETS.items() if name not in _WITH_OWN_ALERT}
@@ -151,7 +162,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     Trouble(
         "disk_full",
         detectors.disk_full,
-        "the disk of node {nodes} is full: {reasons}",
+        "the disk of node {nodes} is full{largest}: {reasons}",
         "nodes with free space take over. If there are none, the cluster accepts only writes that remove data",
         "writes resume automatically once there is free space. Enlarge the disk, or free space outside the data "
         f"directory (check df, df -i and quotas), {OR_DELETE}",
@@ -160,7 +171,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
             "RiverbusDiskFull",
             "riverbus_node_disk_full == 1",
             0,
-            "{{ $labels.instance }} rejects publishes because its disk is full.",
+            "{{ $labels.instance }} rejects publishes because its disk is full" + _LARGEST_BY_BUDGET["disk"] + ".",
             "See limits.disk_reserve.",
             severity="critical",
         ),
@@ -228,7 +239,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     Trouble(
         "budget_nearly_full",
         headroom.nearly_full_budgets,
-        "{owner}{node} is at {share} of its limit for {title}: {used} of {most}",
+        "{owner}{node} is at {share} of its limit for {title}: {used} of {most}{largest}",
         "{effect}",
         f"{{cure}}. {_GUIDE}",
     ),
@@ -237,7 +248,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
         _nearly_full(_REMEDIES),
         5,
         "{{ or $labels.instance $labels.job }} is at {{ $value | humanizePercentage }} of its limit for "
-        "{{ $labels.budget }}.",
+        "{{ $labels.budget }}" + _by_label("budget", _LARGEST_BY_BUDGET) + ".",
         _advice(_by_label("budget", _REMEDIES)),
     ),
     Alert(
@@ -245,7 +256,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
         f"max by (job) ({_nearly_full(['stored'])})",
         10,
         "History on disk is at {{ $value | humanizePercentage }} of its limit. Near the limit, channels lose their "
-        "oldest messages, and then XADD fails.",
+        "oldest messages, and then XADD fails" + _largest_app("disk") + ".",
         _advice(BUDGETS["stored"].remedy),
     ),
     Alert(
@@ -277,7 +288,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     Trouble(
         "disk_soon_full",
         detectors.each(detectors.disk_soon_full),
-        "the disk of node {node} will be full in {time} at the current rate ({free} free)",
+        "the disk of node {node} will be full in {time} at the current rate ({free} free){largest}",
         "once the disk is full, publishes are rejected",
         f"enlarge the disk, or free space outside the data directory, {OR_DELETE}",
     ),
@@ -381,6 +392,13 @@ TABLE: tuple[Trouble | Alert, ...] = (
         Warned(detectors.APP_RULE, headline="a rule does not match the channels of an app"),
         "{what}",
         "a different rule applies to the app's channels, and may retain less history than you expect",
+        "{cure}",
+    ),
+    Trouble(
+        "app_storage_full",
+        Warned(APP_STORAGE, headline=None),  # readers see the IDs of apps in the metrics too
+        "{what}",
+        "only these apps are affected",
         "{cure}",
     ),
     Trouble(
@@ -748,14 +766,18 @@ TABLE: tuple[Trouble | Alert, ...] = (
         "RiverbusHistoryShort",
         'sum by (job) (increase(riverbus_history_cut_total{reason="memory"}[15m])) > 0',
         0,
-        "History is being trimmed early because memory is low, so subscribers that reconnect late miss messages.",
+        "History is being trimmed early because memory is low, so subscribers that reconnect late miss messages"
+        + _largest_app("memory")
+        + ".",
         "Raise limits.retained, and give the nodes more memory if necessary.",
     ),
     Alert(
         "RiverbusWritesRefused",
         "max by (job, reason) (increase(riverbus_writes_refused_total[5m])) > 0",
         0,
-        "Writes are rejected with -OOM because the {{ $labels.reason }} limit has been reached.",
+        "Writes are rejected with -OOM because the {{ $labels.reason }} limit has been reached"
+        + _by_label("reason", {medium: _largest_app(medium) for medium in ("memory", "disk")})
+        + ".",
         "Raise limits.retained (memory) or limits.stored (disk), or delete what you no longer need.",
         severity="critical",
     ),

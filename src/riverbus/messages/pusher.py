@@ -217,14 +217,14 @@ class SparingFrames(bytes):
 
     spared: Sequence[tuple[str, int, int]] = ()
 
-    def without(self, sockets: Collection[str]) -> bytes:
-        """The bytes for a web client that has, or had, these socket ids, without the events that exclude it."""
+    def without(self, sockets: Collection[str]) -> tuple[bytes, int]:
+        """Returns the bytes for a web client that has, or had, these socket ids, and how many events exclude it."""
         kept, at = [], 0
         for socket, start, end in self.spared:
             if socket in sockets:
                 kept.append(self[at:start])
                 at = end
-        return b"".join([*kept, self[at:]]) if at else bytes(self)
+        return (b"".join([*kept, self[at:]]), len(kept)) if at else (bytes(self), 0)
 
 
 # --- what web clients receive -----------------------------------------------------------------------------------------
@@ -258,6 +258,10 @@ class Failure(msgspec.Struct, frozen=True):
 def failure_of(reason: Reason, channel: str | None = None) -> Failure:
     """Returns the error with the code that the reason's row has."""
     return Failure(reason.cause.socket_code, reason, channel=channel)
+
+
+# Begins the producer of a BUS.PUBLISHRUN whose messages are an app's events. Nodes of 0.9 take it for any other name.
+TRIGGER_PRODUCER = b"bus.event:"
 
 
 class Event(msgspec.Struct, frozen=True, omit_defaults=True):

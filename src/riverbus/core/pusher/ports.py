@@ -86,7 +86,6 @@ class AppTraffic(Struct):
     received_bytes: int = 0
     sent_bytes: int = 0
     api_requests: int = 0
-    published_events: int = 0
     stream_reads: int = 0
     stream_messages: int = 0
 
@@ -96,6 +95,16 @@ class MessageGate(Protocol):
 
     def holds(self, session: WebSession, said: Said) -> bool:
         """True if it keeps the message, and passes it to `WebSession.handle_one` later."""
+
+
+class JoinGate(Protocol):
+    """Delays what clients repeat too often. core/pusher/join_pace.py implements this."""
+
+    def delays(
+        self, session: WebSession, channel: bytes, start: Callable[[], None], new_member: bytes = b""
+    ) -> bool: ...
+
+    def after_pace(self, session: WebSession, name: bytes, start: Callable[[], None]) -> None: ...
 
 
 class WebSessions(Protocol):
@@ -112,6 +121,9 @@ class WebSessions(Protocol):
 
     @property
     def token_waits(self) -> MessageGate: ...
+
+    @property
+    def join_pace(self) -> JoinGate: ...
 
     def forget(self, session: WebSession) -> None: ...
 

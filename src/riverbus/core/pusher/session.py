@@ -11,6 +11,7 @@ contains a ping frame every WEB_PING_SPACING_BYTES, which a slow client answers 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
 
@@ -48,6 +49,15 @@ class Past(NamedTuple):
     is_rolled_back: bool  # the history lacks the client's witness (see `Join`)
 
 
+@dataclass(slots=True)
+class DelayedJoin:
+    """An authorized subscription that waits for a rate (join_pace.py)."""
+
+    start: Callable[[], None]
+    new_member: bytes  # empty if the join does not count toward the app's rate
+    has_passed_pace: bool = False
+
+
 class WebSession(Subscriber):
     """The session of one web client, made by `PusherService.open`.
 
@@ -61,7 +71,9 @@ class WebSession(Subscriber):
         "access_stamp",
         "app",
         "began_at",
+        "channels_peak",
         "checks_grants_at",
+        "delayed",
         "encoders",
         "ended_by",
         "grace_s",
@@ -74,6 +86,7 @@ class WebSession(Subscriber):
         "is_pinged",
         "is_resuming",
         "joining",
+        "joins_paid_at",
         "last_words",
         "member_of",
         "missed_counts",
@@ -125,6 +138,9 @@ class WebSession(Subscriber):
         # Subscriptions that wait for the disk, in order.
         self.joining: dict[bytes, tuple[Join, Callable[[Past], None]]] = {}
         self.is_joining = False  # a task works on them
+        self.delayed: dict[bytes, DelayedJoin] = {}  # subscriptions that wait for a rate (join_pace.py)
+        self.channels_peak = 0  # the most channels that it has had at a time
+        self.joins_paid_at = 0.0  # when its pace will have caught up with its joins
         self.postponed: tuple[ClientEvent, ...] = ()  # these wait for that task
         self.is_mute = is_mute
         self.ping_spacing_bytes = 0 if is_mute else limits.WEB_PING_SPACING_BYTES
@@ -270,7 +286,7 @@ class WebSession(Subscriber):
 
     def _all_channels(self) -> list[bytes]:
         """Returns the channels that the client has, or waits for."""
-        return list({**self.subscribed["bus"], **self.joining, **self.member_of})
+        return list({**self.subscribed["bus"], **self.joining, **self.delayed, **self.member_of})
 
     def private_names(self) -> list[str]:
         return [name for name in map(self.name_of, self._all_channels()) if name.startswith(PRIVATE)]
@@ -278,8 +294,10 @@ class WebSession(Subscriber):
     @property
     def is_starting(self) -> bool:
         """True if the client may have been admitted to a channel whose subscription has not begun."""
-        return self.is_joining or any(
-            self.app.prefix + name.encode() not in self.subscribed["bus"] for name in self.grants
+        return (
+            self.is_joining
+            or bool(self.delayed)
+            or any(self.app.prefix + name.encode() not in self.subscribed["bus"] for name in self.grants)
         )
 
     def withdraw(self, scope: str) -> None:
@@ -337,6 +355,10 @@ class WebSession(Subscriber):
 
     def on_pong(self) -> None:
         """Does nothing here. A session that resumes by name takes a pong as proof that earlier events have arrived."""
+
+    def may_resume(self, channel: bytes) -> bool:
+        """True if the client has reconnected by name, and has yet to return to this channel."""
+        return False
 
     def missed_since(self, channel: bytes) -> MessageId | None:
         """Returns the id after which a returning client resumes, if it had the channel before."""
@@ -419,7 +441,10 @@ class WebSession(Subscriber):
 
     def own_part(self, frames: SparingFrames) -> bytes:
         """Returns shared frames without the events that exclude this client's sockets. `take` calls it."""
-        return frames.without(self.sockets)
+        own, left_out = frames.without(self.sockets)
+        if left_out:
+            self.counters.apps.add_delivered(self.app.prefix, -left_out)
+        return own
 
     def on_writable(self) -> None:
         super().on_writable()
@@ -427,4 +452,5 @@ class WebSession(Subscriber):
             self.pusher.on_writable(self)
 
     def on_end(self) -> None:
+        self.delayed.clear()
         self.pusher.forget(self)

@@ -29,10 +29,10 @@ from riverbus.commands import (
 from riverbus.core.access.rules import User
 from riverbus.core.access.users import Users
 from riverbus.core.delivery.durable.names import DurableNames
-from riverbus.core.delivery.subscriber import Delivery
+from riverbus.core.delivery.subscriber import Delivery, Subscriber
 from riverbus.core.ports.results import AppliedEntry, BatchResult, Event
 from riverbus.core.sessions.settings import NodeSettings
-from riverbus.messages import PUBLISH
+from riverbus.messages import PUBLISH, ErrorReply
 from riverbus.messages.pusher import App
 
 _FOLLOWED = frozenset(kind for kind, facts in FACTS.items() if facts.is_followed)
@@ -46,10 +46,27 @@ class WriteTap(Protocol):
     def on_user_changed(self, name: str, user: User | None) -> None: ...
 
 
+class AppGate(Protocol):
+    """Applies an app's settings to the Redis commands that carry its events (core/pusher/event_gate.py)."""
+
+    def passes_whole(self, channel: bytes, payloads: Sequence[bytes], now: float) -> bool: ...
+
+    def admit_trigger(
+        self, session: Subscriber, channel: bytes, payloads: Sequence[bytes]
+    ) -> tuple[int, ErrorReply | None]: ...
+
+    def refusal_of_stream_write(self, session: Subscriber, key: bytes) -> ErrorReply | None: ...
+
+    def refusal_of_outbox(self, session: Subscriber, outbox: bytes, rows: int) -> ErrorReply | None: ...
+
+
 class WebClients(Protocol):
     """Applies the commands of `commands/pusher.py` to this node's Pusher clients (core/pusher/service.py)."""
 
     by_id: dict[str, App]
+
+    @property
+    def gate(self) -> AppGate: ...
 
     def on_write(self, command: Command, outcome: object) -> None: ...
 

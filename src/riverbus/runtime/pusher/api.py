@@ -19,6 +19,7 @@ import msgspec
 from riverbus import limits
 from riverbus._native import parse_query
 from riverbus.core.pusher import admissions, publishing
+from riverbus.core.pusher.event_gate import too_fast
 from riverbus.core.pusher.publishing import BadRequest, NewEvent, Publications
 from riverbus.core.pusher.signatures import is_signed_body, request_refusal
 from riverbus.core.pusher.subscribing import is_private
@@ -132,7 +133,7 @@ class Api:
 
     def _on_published(self, exchanges: Sequence[Exchange], outcomes: Sequence[list[bytes] | BusError]) -> None:
         receipts = [
-            self._receipt(exchange.app, outcome) if isinstance(outcome, list) else failure(outcome)
+            self._receipt(outcome) if isinstance(outcome, list) else failure(outcome)
             for exchange, outcome in zip(exchanges, outcomes, strict=True)
         ]
         respond(exchanges, receipts)
@@ -152,7 +153,7 @@ class Api:
         self._turn.enter()
         self._admit(exchange, events)
         ids = await self._turn.call(publishing.publish, self._core.registry, exchange.app, events)
-        return msgspec.structs.replace(_ACCEPTED, headers=self._receipt(exchange.app, ids).headers)
+        return msgspec.structs.replace(_ACCEPTED, headers=self._receipt(ids).headers)
 
     def _admit(self, exchange: Exchange, events: Sequence[NewEvent]) -> bool:
         """Applies the request's headers and the app's rate. True if an event asks for `info`. Raises BadRequest."""
@@ -165,7 +166,7 @@ class Api:
         if app.events_per_second:
             count = sum(len(event.targets()) for event in events)
             if self._rates.is_over(app.id, app.events_per_second, self._core.time(), count):
-                raise _too_fast(app)
+                raise BadRequest(too_fast(app))
         return wants_info
 
     async def publish(self, app: App, event: NewEvent) -> list[bytes]:
@@ -177,9 +178,8 @@ class Api:
         if not app.is_enabled:
             raise BadRequest(Cause.APP_DISABLED())
         if self._rates.is_over(app.id, app.events_per_second, self._core.time(), len(event.targets())):
-            raise _too_fast(app)
+            raise BadRequest(too_fast(app))
         ids: list[bytes] = await self._turn.call(publishing.publish, self._core.registry, app, [event])
-        self._receipt(app, ids)
         return ids
 
     async def _publish_with_info(self, app: App, events: Sequence[NewEvent], is_batch: bool) -> Response:
@@ -189,11 +189,9 @@ class Api:
         ids = await self._turn.call(publishing.publish, self._core.registry, app, events)
         found = [{} if isinstance(each, BaseException) else each for each in await queries]
         info = {"batch": [next(iter(each.values()), {}) for each in found]} if is_batch else {"channels": found[0]}
-        return self._receipt(app, ids, msgspec.json.encode(info))
+        return self._receipt(ids, msgspec.json.encode(info))
 
-    def _receipt(self, app: App, ids: Sequence[bytes], body: bytes = b"{}") -> Response:
-        if (traffic := self._core.pusher.traffic.get(app.id)) is not None:  # a reload may have removed the app
-            traffic.published_events += len(ids)
+    def _receipt(self, ids: Sequence[bytes], body: bytes = b"{}") -> Response:
         return Response(200, body, JSON, (f"riverbus-ids: {b', '.join(ids).decode()}",))
 
     # --- channels and users -------------------------------------------------------------------------------------------
@@ -270,10 +268,6 @@ def _sent_s(exchange: Exchange) -> int:
 def acknowledge(exchange: Exchange, outcome: object) -> None:
     """Responds to a write that has no result to report."""
     exchange.respond(failure(outcome) if isinstance(outcome, BusError) else json({}))
-
-
-def _too_fast(app: App) -> BadRequest:
-    return BadRequest(Cause.EVENTS_TOO_FAST(most=app.events_per_second))
 
 
 def _apply_headers(events: Sequence[NewEvent], key: str, traceparent: str) -> None:
