@@ -60,7 +60,10 @@ def is_out_of_memory(error: ErrorReply) -> bool:
     return error == OUT_OF_MEMORY or (error.text.startswith(OF_APP) and error.text.endswith(_LACKS[Lack.MEMORY]))
 
 
-_OF_NO_APP = {it.reply.text.removeprefix("OOM "): it for it in (Shortage("", Lack.MEMORY), Shortage("", Lack.DISK))}
+_OF_NO_APP = {
+    Shortage("", lack).reply.text.removeprefix("OOM "): Shortage("", lack)
+    for lack in (Lack.MEMORY, Lack.DISK, Lack.IDEMPOTENCY_KEYS)
+}
 _APP = re.compile(r"\bapp (\S+) $")
 
 
