@@ -31,7 +31,7 @@ from riverbus.core.access.revocations import long_term
 from riverbus.core.model.levels import LEVEL, TENANTS
 from riverbus.core.model.rules import UNLIMITED, Rules
 from riverbus.core.model.runs import NumberRuns
-from riverbus.core.model.shortages import TOO_MANY_KEYS, TOO_MANY_PRODUCERS, Lack, Shortage
+from riverbus.core.model.shortages import TOO_MANY_KEYS, TOO_MANY_PRODUCERS, Lack, Shortage, shortage_in
 from riverbus.core.model.tenants import Tenants
 from riverbus.core.state import cursors
 from riverbus.core.state.idempotency import sequences
@@ -175,6 +175,7 @@ def test_a_refusal_names_the_app_and_the_limit_and_is_counted(small, row, lack, 
     text = Shortage("greedy", lack).reply.text
     assert text.startswith("OOM app greedy ")
     assert "limits.retained" in text
+    assert shortage_in(text.partition(" ")[2]) == Shortage("greedy", lack)
     assert shard.do(row(GREEDY, 99)) in (text, [text])
     assert outside in str(shard.do(row(OUTSIDER, 99)))
     assert shard.machine.store.refusals == {Shortage("greedy", lack): 1, Shortage("", lack): 1}
