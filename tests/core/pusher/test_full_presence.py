@@ -96,7 +96,11 @@ def test_a_member_stays_out_if_the_same_entry_makes_room_after_it(full):
 
 
 def test_a_member_of_another_app_still_joins(full):
-    page = Browser(full.pusher, replace(APP, id="2", prefix=b"2:"))
+    other = replace(APP, id="2", prefix=b"2:")  # `enter` signs with the key of APP
+    full.home.engine.pusher.configure([HOOKED, replace(other, key="other")])
+    full.home.advance(2)
+    assert full.machine.store.accounts.tenants.count == 3
+    page = Browser(full.pusher, other)
     enter(page, "ann")
     full.home.settle()
     assert [event for event, _ in told(page)] == ["subscription_succeeded"]
