@@ -12,7 +12,8 @@ ROOT = Path(__file__).parents[1]
 MAKEFILE = """
 include tools/make/environment.mk
 SYSTEM_PYTHON := false  # too old
-test test-rest check test-crate docs check-workflows test-full .venv-js/.installed .venv-docs/.installed: $(VENV)/.python
+TOOLS := .venv-js/.installed .venv-docs/.installed
+test test-rest check test-crate docs check-workflows test-full $(TOOLS): $(VENV)/.python
 \t@$(BIN)/python -c 'print("ran $@")'
 """
 

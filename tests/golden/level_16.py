@@ -18,7 +18,7 @@ from riverbus.commands import (
     WithdrawAccess,
     WriterTerms,
 )
-from tests.golden import tenants, waiters
+from tests.golden import table_shares, tenants, waiters
 
 BACK_S = 7200
 AHEAD_S = 1_700_000_000 + 3 * BACK_S
@@ -36,4 +36,5 @@ ENTRIES_OF_16 = (
     QueueHooks((Hook("channel_occupied", b"16:room"),) * 3),
     HooksProgress((NEXT_HOOK,), ((NEXT_HOOK + 1, PROGRESS), (NEXT_HOOK + 9, PROGRESS)), OUTAGES),
     *tenants.TENANTS,
+    *table_shares.ENTRIES,
 )

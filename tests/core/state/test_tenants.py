@@ -8,8 +8,10 @@ from riverbus._native import Owners, Volume
 from riverbus.commands import (
     BusAck,
     Del,
+    Hook,
     MemoryShare,
     MSet,
+    QueueHooks,
     Rename,
     RuleChange,
     SetString,
@@ -231,6 +233,14 @@ def test_existing_data_is_charged_to_a_new_app_in_bounded_steps(monkeypatch):
     assert steps > 3
     assert usage(without) == usage(with_app)
     assert list(without.machine.store.accounts.tenants.by_id) == ["greedy"]
+
+
+def test_an_entry_pauses_while_it_charges_many_rows_of_tables_to_a_new_app():
+    shard = shard_of(QUIET)
+    shard.do(QueueHooks(tuple(Hook("channel_occupied", b"prod:a:%d" % number) for number in range(2000))))
+    entry, index = entry_of(shard.at_ms, TenantsChange((GREEDY,))), shard.machine.applied_index + 1
+    steps = next(count for count in range(1, 1000) if shard.machine.step(index, entry, False) is not None)
+    assert steps > 3
 
 
 def some_change(dice):

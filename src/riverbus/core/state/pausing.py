@@ -23,7 +23,9 @@ _ON_KEYS = ON_STREAMS | ON_VALUES | {commands.Transaction, commands.LongTransact
 BEHIND_GATE: frozenset[type] = _ON_KEYS | {*_PUBLISHES, *_SEQUENCES}
 BEHIND_GATE |= {commands.HoldExpiry, commands.Evict, commands.StepClock}
 BEHIND_GATE |= {commands.OutboxPart}  # outside the log, its receipt is read only for reports
+BEHIND_GATE |= {commands.TenantsChange}  # it changes who is charged for the rows of tables, but no row
 MAY_BE_HEAVY: frozenset[type] = frozenset(kind for kind in _ON_KEYS if FACTS[kind].is_plain is not True)
+MAY_BE_HEAVY |= {commands.TenantsChange}
 
 # How many rows of the large tables an operation changes. Routes and leaders bound their sum.
 ROWS_OF: dict[type, Callable[[Any], int]] = {
