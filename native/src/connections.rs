@@ -10,6 +10,7 @@ mod flight;
 mod in_transit;
 mod line;
 mod read;
+mod rotation;
 mod split_dict;
 mod subscribers;
 mod tickets;

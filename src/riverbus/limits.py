@@ -649,8 +649,6 @@ EXPIRED_WHEN_FULL = 32  # revocations that a write frees before it is refused: a
 # with 8, an eighth of it. A change of the first two needs a level.
 REVOCATIONS_SHARE_OF_FREE = 1  # a ban matters more than this memory
 TABLES_SHARE_OF_FREE = 8  # presence and the offsets of web clients, which take memory from keys
-PROCESS_SHARE_OF_FREE = 4  # request bodies, messages that wait for a provider's keys, and the rate of hooks
-WEB_CLIENTS_SHARE_OF_FREE = 15  # 15/16 of `limits.sessions`. File descriptors end there, so it has no reserve
 
 # Web clients (core/pusher/): browsers, and other clients of the Pusher protocol.
 WEB_MESSAGE_BYTES_MAX = 64 * KIB  # a client's message without the data that its app allows; more disconnects it
@@ -750,21 +748,22 @@ HTTP_RECENT_HOSTS_MAX = 4096  # hosts that are remembered as backends, whose TLS
 HTTP_BACKLOG = 4096  # so many connections wait in the system meanwhile, if it lets them
 API_REQUESTS_MAX = 8192  # connections that speak HTTP: web clients that all come at once begin so. 6 KiB each
 API_BODIES_BYTES_MAX = 64 * MIB  # the bodies of all requests that a node works on; for more it answers 503
+API_TURN_S = 0.004  # with several apps, a turn handles backends' writes for so long; the rest waits by app
+API_WINDOW_PART = 0.25  # ... and so it does while their writes in the log exceed this part of what may be under way
+API_WINDOW_BYTES_MIN = 2 * MIB  # ... but at least this much: 3,000 small events
 API_BODY_S = 10.0  # a request's body has so long to arrive
 API_BODY_BYTES_MAX = MIB
 HTTP_PIECE_BYTES = 2 * KIB  # for a head's separators; a longer head is parsed only when it may be whole
 HTTP_HEAD_BYTES_MAX = 16 * KIB  # a request's URL and headers
 ADMIN_HEAD_BYTES_MAX = HTTP_HEAD_BYTES_MAX + 3 * CHANNEL_BYTES_MAX  # the console has percent-encoded names in URLs
 HTTP_CHUNKS_MAX = 2048  # the chunks of a request's body: a millisecond
-HTTP_UNREAD_BYTES_MAX = 128 * MIB  # large responses that clients have not read; then the oldest lose their connections
+HTTP_UNREAD_BYTES_MAX = 128 * MIB  # large responses that clients have not read; then the largest app loses its oldest
 
 STREAM_NAME_BYTES_MAX = 512  # in a URL, where escapes may triple it
 STREAM_BODY_BYTES_MAX = MESSAGE_BYTES_MAX  # what the Python writer may send too: an image of 6 MB in Base64
 STREAM_BYTES_DEFAULT = 64 * MIB  # of a stream that is written over HTTP, so that no single one fills the disk
 USER_RESERVE = 0.1  # the last part of a budget, which is kept for other users. Before it, no share refuses a user
-APP_RESERVE = 0.05  # the same for apps. It is smaller, so that one user can't use up the share of its app
 USER_SHARE_OF_FREE = 0.25  # in the reserve, a user's streams may hold so many times what is free: a fifth of it
-APP_SHARE_OF_FREE = 4  # the same for an app: 80% of it
 SHARE_SLOTS_MIN = 64  # live readers, or waiting renewals, that no share refuses: more than one person's tabs
 SHARE_SAMPLES = 2048  # sampled writes for a full budget: a user's share is known to about 5%
 STREAM_JSON_DEPTH_MAX = 256  # of a message: every parser on its way has room for so many levels

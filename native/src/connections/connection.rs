@@ -69,6 +69,8 @@ pub struct Connection {
     #[pyo3(get, set)]
     pub id: u64,
     #[pyo3(get, set)]
+    lane: u16,
+    #[pyo3(get, set)]
     pub output: Option<Py<PyAny>>,
     #[pyo3(get, set)]
     pub encoder: Option<Py<PyAny>>,
@@ -154,7 +156,7 @@ impl Connection {
     pub fn enqueue(&mut self, this: &Bound<'_, Connection>, queue: Queue) {
         if let Some(shared) = self.shared.as_ref().filter(|_| !self.is_dirty && !self.is_closed) {
             self.is_dirty = true;
-            shared.borrow_mut(this.py()).queues[queue as usize].push_back(this.clone().unbind());
+            shared.borrow_mut(this.py()).queues[queue as usize].push(self.lane.into(), this.clone().unbind());
         }
     }
 

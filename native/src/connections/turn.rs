@@ -1,7 +1,7 @@
 //! The Python class `Connections`: all connections of a registry as one pipeline. A turn's input is sorted into
 //! batches by one call, and its output is collected by another.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList, PyString, PyTuple, PyType};
@@ -11,6 +11,7 @@ use super::backlog::Backlog;
 use super::connection::{Connection, Joiner};
 use super::flight::WRITE;
 use super::in_transit::Clock;
+use super::rotation::Rotation;
 use super::tickets::{Ticket, Tickets};
 use crate::sizes::size_of;
 
@@ -104,7 +105,7 @@ impl Kinds {
 #[pyclass(module = "riverbus._native")]
 pub struct Connections {
     pub limits: Limits,
-    pub queues: [VecDeque<Py<Connection>>; 2],
+    pub queues: [Rotation<Py<Connection>>; 2],
     pub backlog: Backlog,
     pub clock: Clock,
     #[pyo3(get, set)]
@@ -283,9 +284,9 @@ impl Connections {
         let ([outputs, pieces, closing], mut size) = ([(); 3].map(|()| PyList::empty(py)), 0);
         let mut joiner = Joiner::default();
         // A connection with more output joins the queue again, but its socket must be written before the next take.
-        let queued = this.borrow().queues[queue].len();
-        for _ in 0..limits.written_connections.min(queued) {
-            let next = this.borrow_mut().queues[queue].pop_front();
+        this.borrow_mut().queues[queue].admit();
+        for _ in 0..limits.written_connections {
+            let next = this.borrow_mut().queues[queue].pop();
             let Some(next) = next.map(|next| next.into_bound(py)) else { break };
             let state = next.borrow();
             let (is_closed, is_watched) =
@@ -312,7 +313,7 @@ impl Connections {
     }
 
     fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
-        self.queues.iter().flatten().try_for_each(|connection| visit.call(connection))
+        self.queues.iter().flat_map(Rotation::iter).try_for_each(|connection| visit.call(connection))
     }
 
     fn __clear__(&mut self) {

@@ -18,6 +18,7 @@ class Connection:
     """Nothing is added to the output of a closed one. Whatever is added marks it as dirty."""
 
     id: int
+    lane: int  # below 65,536. Output is taken from the lanes in rotation, and each app has its own
     output: Output
     encoder: ReplyEncoder
     traffic: Any  # if it is not None, its `sent_bytes` count the output too

@@ -163,7 +163,7 @@ class Engine(CoreBase):
         self.pusher = PusherService(registry, settings.origin)
         self.pusher.add_reports()
         self.streams = StreamService(self.pusher, LocalSource(registry))
-        registry.reports.add(storage_shares.REPORT, lambda _: headroom.stream_budgets(self.machines))
+        registry.reports.add(storage_shares.REPORT, lambda apps: headroom.stream_budgets(self.machines, apps))
 
     def _open_shards(self, snapshots: Snapshots) -> None:
         """Restores the shards from disk, and creates the components that carry writes to the shards' logs."""

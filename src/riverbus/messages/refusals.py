@@ -113,8 +113,8 @@ class Cause(Enum):
     NODE_NEARLY_FULL = (
         429,
         4100,
-        "this node is near its connection limit: the rest is for other apps",
-        "Add nodes or edges, or give the app an explicit limit with its `connections` setting.",
+        "this node is at its connection limit, and this connection makes room for an app that has fewer",
+        "Add nodes or edges, or raise the open-file limit.",
     )
     NODE_OVERLOADED = (
         503,
@@ -917,8 +917,8 @@ class Cause(Enum):
     STORAGE_SHARE_USED = (
         507,
         0,
-        "not done: this {tenant} has its share of {resource}, and must leave the rest unless the app has stream_shares"
-        " = false",
+        "not done: this user has its share of {resource}, and must leave the rest unless the app has stream_shares = "
+        "false",
         "Delete streams that you no longer need, or give streams a shorter TTL.",
     )
     READER_SHARE_USED = (

@@ -12,6 +12,8 @@ from collections.abc import Iterator
 from typing import Generic, NamedTuple, TypeVar
 
 from riverbus import limits, system
+from riverbus.core.model.shares import Shares
+from riverbus.core.model.tenants import OUTSIDE
 from riverbus.runtime.config.machine import memory_bytes
 
 T = TypeVar("T")
@@ -101,38 +103,49 @@ class Newcomers(Generic[T]):
 
     They have not authenticated yet, and are limited so that strangers can't keep others out. When there is one too
     many, the address with the most of them loses its oldest. So a new connection is always accepted, and stays long
-    enough to authenticate.
+    enough to authenticate. If the connections belong to several tenants, that address is chosen in the largest tenant.
     """
 
     def __init__(self) -> None:
-        self._by_host: dict[str, dict[T, None]] = {}
-        self._hosts: dict[T, str] = {}
+        self._by_tenant: dict[str, dict[str, dict[T, None]]] = {}  # and then by host
+        self._places: dict[T, tuple[str, str]] = {}  # the tenant and the host of each connection
+        self._tenants = Shares()
+        self._hosts = Shares()
 
     def __len__(self) -> int:
-        return len(self._hosts)
+        return len(self._places)
 
     def __iter__(self) -> Iterator[T]:
-        return iter(list(self._hosts))
+        return iter(list(self._places))
 
     def has_host(self, host: str) -> bool:
-        return host in self._by_host
+        return self._hosts.held_by(host) > 0
 
-    def enter(self, one: T, host: str) -> None:
-        self._hosts[one] = host
-        self._by_host.setdefault(host, {})[one] = None
+    def enter(self, one: T, host: str, tenant: str = OUTSIDE) -> None:
+        if one in self._places:
+            self.leave(one)
+        self._places[one] = tenant, host
+        self._by_tenant.setdefault(tenant, {}).setdefault(host, {})[one] = None
+        self._tenants.add(tenant, 1)
+        self._hosts.add(host, 1)
 
     def leave(self, one: T) -> None:
         """The connection has authenticated, or has ended. Idempotent."""
-        host = self._hosts.pop(one, None)
-        if host is not None:
-            of_host = self._by_host[host]
-            del of_host[one]
-            if not of_host:
-                del self._by_host[host]
+        if one not in self._places:
+            return
+        tenant, host = self._places.pop(one)
+        by_host = self._by_tenant[tenant]
+        del by_host[host][one]
+        if not by_host[host]:
+            del by_host[host]
+        if not by_host:
+            del self._by_tenant[tenant]
+        self._tenants.add(tenant, -1)
+        self._hosts.add(host, -1)
 
     def give_up(self) -> T:
         """Remove the connection that has to make room, and return it. The caller closes it."""
-        crowd = max(self._by_host.values(), key=len)
+        crowd = max(self._by_tenant[max(self._by_tenant, key=self._tenants.held_by)].values(), key=len)
         one = next(iter(crowd))
         self.leave(one)
         return one

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections import OrderedDict
+from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
@@ -18,6 +18,8 @@ from typing import NamedTuple, Self, cast
 from riverbus import limits
 from riverbus._native import HttpConnection, HttpService, Intake, Request, SharedOutput, Socket
 from riverbus.core.access.logins import host_of
+from riverbus.core.model.shares import Shares
+from riverbus.core.model.tenants import OUTSIDE
 from riverbus.runtime.clients.abandoned import AbandonedInput
 from riverbus.runtime.clients.balancers import Balancers
 from riverbus.runtime.clients.passive_checks import PortSwitch
@@ -189,13 +191,15 @@ class HttpServer:
 class Connection(HttpConnection):
     """An HTTP connection that its server keeps track of, and may evict."""
 
-    __slots__ = ("_host", "_on_gone", "peer", "server")
+    __slots__ = ("_host", "_on_gone", "app_id", "is_held", "peer", "server")
 
     def __new__(cls, server: HttpServer) -> Self:
         return super().__new__(cls, server.service)
 
     def __init__(self, server: HttpServer) -> None:
         self.server = server
+        self.app_id = OUTSIDE  # the app that it counts for
+        self.is_held = False
         self._on_gone: Callable[[], None] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -224,6 +228,15 @@ class Connection(HttpConnection):
     def abort(self) -> None:
         self.transport.abort()
 
+    def charge_to(self, app_id: str) -> None:
+        """Counts the connection for an app that has authorized a request on it.
+
+        It stays with the first such app, because a proxy or a backend may alternate between apps on one connection.
+        """
+        if not self.app_id and self in self.server.connections:
+            self.app_id = app_id
+            self.server.evictable.enter(self, self._host, app_id)
+
     def watch(self, on_gone: Callable[[], None] | None) -> None:
         """Sets or clears the function that is called if the client stops. The connection can still be evicted."""
         self._on_gone = on_gone
@@ -233,13 +246,13 @@ class Connection(HttpConnection):
 
         `on_gone` is called if the client stops.
         """
-        self._on_gone = on_gone
+        self._on_gone, self.is_held = on_gone, True
         self.server.evictable.leave(self)
 
     def release(self) -> None:
-        self._on_gone = None
+        self._on_gone, self.is_held = None, False
         if self in self.server.connections:
-            self.server.evictable.enter(self, self._host)
+            self.server.evictable.enter(self, self._host, self.app_id)
 
     def eof_received(self) -> bool | None:
         stays_open = super().eof_received()
@@ -268,31 +281,45 @@ class Connection(HttpConnection):
 class Unread:
     """Limits the large responses that wait for their clients. A connection has one: it serves no request meanwhile.
 
-    A body that waits for several clients, such as one page for many long polls, counts once.
+    A body that waits for several clients, such as one page for many long polls, counts once. At the limit, the app
+    with the most unread bytes loses its oldest responses.
     """
 
     def __init__(self) -> None:
         self.shared = SharedOutput()
         self._sizes: dict[Connection, int] = {}  # as they were weighed, the oldest first
+        self._apps: dict[Connection, str] = {}  # the app of each response
         self._bytes = 0
 
-    def add(self, connection: Connection) -> Iterator[Connection]:
+    def add(self, connection: Connection, app_id: str) -> Iterator[Connection]:
         """Yields the connections that have to make room. The caller must abort each before it takes the next."""
         self.forget(connection)
         if connection.transport.get_write_buffer_size():
             self._sizes[connection] = size = _own_bytes(connection)
+            self._apps[connection] = app_id
             self._bytes += size
         if self._bytes + self.shared.bytes <= limits.HTTP_UNREAD_BYTES_MAX:
             return
         self._sizes = {each: _own_bytes(each) for each in self._sizes if each.transport.get_write_buffer_size()}
         self._bytes = sum(self._sizes.values())
         target_bytes = limits.HTTP_UNREAD_BYTES_MAX * 7 // 8  # so that the next ones need not weigh all again
-        while self._sizes and self._bytes + self.shared.bytes > target_bytes:
-            self.forget(oldest := next(iter(self._sizes)))
+        held, by_app = Shares(), defaultdict[str, deque[tuple[Connection, int]]](deque)
+        for each in self._sizes:
+            size = each.transport.get_write_buffer_size()
+            held.add(self._apps[each], size)
+            by_app[self._apps[each]].append((each, size))
+        while by_app and self._bytes + self.shared.bytes > target_bytes:
+            largest = max(by_app, key=held.held_by)
+            oldest, size = by_app[largest].popleft()
+            held.add(largest, -size)
+            if not by_app[largest]:
+                del by_app[largest]
+            self.forget(oldest)
             yield oldest
 
     def forget(self, connection: Connection) -> None:
         self._bytes -= self._sizes.pop(connection, 0)
+        self._apps.pop(connection, None)
 
 
 def _own_bytes(connection: Connection) -> int:

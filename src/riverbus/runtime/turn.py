@@ -21,6 +21,7 @@ from riverbus.core.ports.interfaces import Backend
 
 SECONDS_BUCKETS = (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5)
 if TYPE_CHECKING:
+    from riverbus.core.consensus.route import BaseRoute
     from riverbus.core.pusher.service import PusherService
     from riverbus.core.sessions.registry import Registry
     from riverbus.core.streams.service import StreamService
@@ -112,6 +113,9 @@ class Core(Backend, Protocol):
 
     @property
     def registry(self) -> Registry: ...
+
+    @property
+    def routes(self) -> Sequence[BaseRoute]: ...
 
     @property
     def pusher(self) -> PusherService: ...

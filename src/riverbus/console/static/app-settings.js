@@ -40,7 +40,7 @@ const GROUPS = {
   Tokens: {
     tokens: ['Identity provider', 'JSON with jwks, issuer, audience, rights and info; empty means none'],
     ban_waits: ['A ban waits until new tokens are valid', 'this takes up to a second'],
-    stream_shares: ['Apply stream quotas per app and user', 'otherwise one app or user can use all memory and disk space'],
+    stream_shares: ['Apply stream quotas per user', 'otherwise one user can use all memory and disk space that the app has'],
   },
 }
 const WEBHOOK = {

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from riverbus import limits
 from riverbus.core.access import apps, revocations
 from riverbus.core.model.budgets import Fill, fullest
 from riverbus.core.model.reserves import stream_ceiling
+from riverbus.core.model.shares import equal_share
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.web_offsets import OFFSET_COST
@@ -29,8 +30,11 @@ def storage_budgets(machines: Sequence[StateMachine]) -> dict[str, Fill]:
     }
 
 
-def stream_budgets(machines: Sequence[StateMachine]) -> dict[str, Fill]:
-    """Returns the fill of memory and disk as the writers of streams meet it: with their reserve."""
+def stream_budgets(machines: Sequence[StateMachine], app_ids: Iterable[str] = ()) -> dict[str, Fill]:
+    """Returns the fill of memory and disk as the writers of streams meet it: with their reserve.
+
+    For each of `app_ids`, keys such as "stored 7" say how much of its equal share the app has used.
+    """
     budgets = storage_budgets(machines)
     retained = budgets["retained"]
     ceiling = stream_ceiling(
@@ -39,7 +43,14 @@ def stream_budgets(machines: Sequence[StateMachine]) -> dict[str, Fill]:
         value_bytes=sum(machine.keyspace.value_bytes for machine in machines),
         table_bytes=sum(machine.keyspace.tables.memory for machine in machines),
     )
-    return budgets | {"retained": Fill(retained.used, ceiling)}
+    budgets["retained"] = Fill(retained.used, ceiling)
+    tenants = machines[0].store.accounts.tenants
+    usages = [machine.store.accounts.usage() for machine in machines]
+    for app_id in tenants.by_id.keys() & app_ids:
+        own = [usage[app_id] for usage in usages if app_id in usage]
+        for budget, used in (("retained", sum(it.memory for it in own)), ("stored", sum(it.disk for it in own))):
+            budgets[f"{budget} {app_id}"] = Fill(used, equal_share(budgets[budget].limit, tenants.count))
+    return budgets
 
 
 def _of_shard(space: Keyspace) -> dict[str, Fill]:

@@ -14,16 +14,16 @@ from collections import defaultdict, deque
 from collections.abc import Callable
 from functools import partial
 from math import inf
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
 from riverbus import limits
 from riverbus.commands import Hook, HooksSeen, Publish
-from riverbus.core.model.counters import CLIENT_EVENTS_FAST, EVENT_LARGE, HOOK_REFUSED, Counters
+from riverbus.core.model.counters import CLIENT_EVENTS_FAST, EVENT_LARGE, HOOK_REFUSED
 from riverbus.core.model.rules import NONE
-from riverbus.core.model.shares import Shares, owner_of
-from riverbus.core.ports.interfaces import Backend
+from riverbus.core.model.shares import Shares, room_of
+from riverbus.core.model.tenants import OUTSIDE
 from riverbus.core.ports.writes import Result, submit_one
 from riverbus.core.pusher.hooks import wants
 from riverbus.core.pusher.members import Presence
@@ -35,6 +35,9 @@ from riverbus.core.pusher.watches import EVENT
 from riverbus.messages import BusError, Kind, MessageId, NotAccepted
 from riverbus.messages.pusher import ClientEvent, Event, failure_of
 from riverbus.messages.refusals import Cause, Reason
+
+if TYPE_CHECKING:
+    from riverbus.core.pusher.service import PusherService
 
 _RETRY_S = 0.2
 
@@ -123,10 +126,11 @@ class ClientWebhookEvents:
     take it in time, or if it exceeds the rate that webhooks could take. Then no client sees its event either.
     """
 
-    def __init__(self, backend: Backend, counters: Counters, origin: int) -> None:
+    def __init__(self, pusher: PusherService, origin: int) -> None:
         """Starts with no hooks to log. `origin` is this process's boot id, which names it in the log."""
-        self._backend = backend
-        self._counters = counters
+        self._pusher = pusher
+        self._backend = pusher.registry.backend
+        self._counters = pusher.registry.counters
         self._origin = origin
         self._gathered: defaultdict[int, deque[_PendingHook]] = defaultdict(deque)  # by shard
         self._writing: dict[int, tuple[int, list[_PendingHook]]] = {}  # by shard: the write's number and its hooks
@@ -146,10 +150,11 @@ class ClientWebhookEvents:
         if now - self._second_began >= 1.0:
             self._second_began = now
             self._spent = Shares()
-        app = owner_of(hook.channel)
-        if not self._spent.has_room(app, limits.HOOKS_SEEN_PER_SECOND, limits.PROCESS_SHARE_OF_FREE):
+        app, spent = self._pusher.app_of(hook.channel), self._spent
+        app_id = OUTSIDE if app is None else app.id
+        if room_of(spent.held_by(app_id), spent.total, limits.HOOKS_SEEN_PER_SECOND, self._pusher.app_count) <= 0:
             return False
-        self._spent.add(app, 1 + len(hook.more) // limits.KIB)
+        spent.add(app_id, 1 + len(hook.more) // limits.KIB)
         shard = self._backend.shard_of(hook.channel)
         self._gathered[shard].append(_PendingHook(hook, on_logged, now))
         if shard not in self._writing:

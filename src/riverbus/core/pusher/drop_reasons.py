@@ -26,6 +26,7 @@ _BY_CAUSE: dict[Cause, str | None] = {
     Cause.TOKEN_EXPIRED: counters.TOKEN_EXPIRED,
     Cause.PING_UNANSWERED: counters.WEB_SILENT,
     Cause.NO_MAJORITY: counters.NODE_UNFIT,
+    Cause.NODE_NEARLY_FULL: counters.WEB_FULL,
     Cause.NODE_STOPS: counters.NODE_STOPPING,
     Cause.FRAME_INVALID: counters.PROTOCOL_ERROR,
     Cause.MESSAGE_DAMAGED: counters.PROTOCOL_ERROR,

@@ -103,6 +103,7 @@ class WebSessions(Protocol):
 
     registry: Registry
     by_id: dict[str, App]
+    app_count: int
     debug: DebugLog
     handlers: Handlers
     holders: AccessHolders

@@ -8,9 +8,9 @@ of the same process (core/sessions/registry.py).
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Reversible, Sequence
 from functools import partial
-from itertools import starmap
+from itertools import count, starmap
 from math import inf
 from typing import cast
 
@@ -35,9 +35,8 @@ from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.model.counters import ACCESS_UNCONFIRMED, NODE_UNFIT, WEB_FULL, WEB_TOO_FAST
 from riverbus.core.model.glob import literal
 from riverbus.core.model.presence import MemberChange
-from riverbus.core.model.shares import is_within_share
 from riverbus.core.ports.interfaces import Done, Output
-from riverbus.core.pusher import client_events, debug_log, grants, search, subscribing, withdrawals
+from riverbus.core.pusher import client_events, debug_log, displacement, grants, search, subscribing, withdrawals
 from riverbus.core.pusher.client_events import ClientWebhookEvents
 from riverbus.core.pusher.counts import SubscriberCounts
 from riverbus.core.pusher.debug_log import DebugLog
@@ -49,7 +48,7 @@ from riverbus.core.pusher.provider_keys import FetchKeys, ProviderKeys
 from riverbus.core.pusher.resuming import NamedSession, NamedSessions
 from riverbus.core.pusher.served_apps import AddedApps
 from riverbus.core.pusher.session import WebSession
-from riverbus.core.pusher.shared_limits import APP_WEB_CLIENTS, ARRIVALS, EVENTS, WEB_CLIENTS, Rates, Tally
+from riverbus.core.pusher.shared_limits import APP_WEB_CLIENTS, ARRIVALS, DISPLACED, EVENTS, WEB_CLIENTS, Rates, Tally
 from riverbus.core.pusher.token_waits import TokenWaits
 from riverbus.core.pusher.user_connections import AccessHolders
 from riverbus.core.pusher.users import SignedIn
@@ -75,6 +74,7 @@ from riverbus.messages.refusals import Cause, Reason
 from riverbus.messages.revocations import ONLY_TOKENS, Revocation
 
 _POLL_S = 1.0
+_LANES = 1 << 16  # see `Connection.lane`
 _CUT_OFF = Failure(4200, Cause.NO_MAJORITY())  # the client may try another node at once
 _READER_CUT_OFF = NotAccepted(str(_CUT_OFF.message))
 _NO_TRAFFIC = AppTraffic()
@@ -102,7 +102,7 @@ class PusherService:
         registry.access_lease.users.append(self)
         self.debug = DebugLog(registry, origin, lambda app_id: self.by_id.get(app_id))
         self.hooks = Hooks(registry, self.catch_up, self.debug)
-        self.client_webhook_events = ClientWebhookEvents(registry.backend, registry.counters, origin)
+        self.client_webhook_events = ClientWebhookEvents(self, origin)
         self.presence = Presence(registry, origin)
         self.users = SignedIn(self.presence, registry)
         self.counts = SubscriberCounts(registry)
@@ -114,7 +114,7 @@ class PusherService:
         self.apps: dict[str, App] = {}  # by key. A change replaces the dict
         self.by_id: dict[str, App] = {}
         self.built_in: App | None = None
-        self.has_several_apps = False  # beside the built-in one
+        self.app_count = 1  # the divisor of an equal share of this process's resources
         self._by_prefix: GlobIndex[App] | None = None  # made on demand
         self._by_stream_prefix: GlobIndex[App] | None = None
         # The world gets the keys of the apps that have come, changed or gone, and their sessions.
@@ -136,7 +136,9 @@ class PusherService:
         }
         self._origin = origin
         self._opened = 0
+        self._lanes = defaultdict[str, int](count(1).__next__)  # by app id. Lane 0 is for Redis clients
         self.tally = Tally()
+        self.tally.spenders[DISPLACED] = partial(displacement.displace_here, self)
         self.event_rates = Rates(self.tally, EVENTS)  # of events and writes of streams, by the app's id
         self._arrivals = Rates(self.tally, ARRIVALS)  # by key and address
         self._queue: deque[WebSession] = deque()  # the clients, in the order in which they are polled
@@ -183,7 +185,7 @@ class PusherService:
         self.by_id = {app.id: app for app in apps.values()}
         self._by_prefix = self._by_stream_prefix = None
         self.built_in = next((app for app in apps.values() if app.is_local), None)
-        self.has_several_apps = sum(not app.is_local for app in apps.values()) > 1
+        self.app_count = max(1, len(apps))
         keys = [*changed, *(key for key in old if key not in apps)]
         sessions = [session for key in keys for session in self._sessions_of.get(key, ())]
         self.hooks.configure(list(apps.values()))
@@ -275,31 +277,33 @@ class PusherService:
         """The connections that count against the node's limit, with those of other workers."""
         return len(self.sessions) + self._readers + self.tally.of_others(WEB_CLIENTS)
 
-    def crowd(self, app: App, address: str, web_clients_max: int, is_new: bool = True) -> Failure | None:
+    def connections_of(self, app_id: str) -> int:
+        """Returns an app's part of `connection_count`."""
+        return self.traffic.get(app_id, _NO_TRAFFIC).connected + self.tally.of_others(APP_WEB_CLIENTS, app_id)
+
+    def sessions_of(self, app: App) -> Reversible[WebSession]:
+        return self._sessions_of.get(app.key, ())
+
+    def crowd(
+        self, app: App, address: str, web_clients_max: int, is_new: bool = True, lacks_file: bool = False
+    ) -> Failure | None:
         """Returns why a limit refuses one more client now, or None. pusher-js then reconnects, perhaps to another node.
 
+        If the node is full or the process `lacks_file`, this may disconnect a larger app's client (displacement.py).
         A long poll is not `is_new`: its client sends one for every message.
         """
-        others = self.tally.of_others
-        if self.connection_count >= web_clients_max:
+        larger = None
+        is_full = lacks_file or self.connection_count >= web_clients_max
+        if is_full and (larger := displacement.larger_app(self, app, must_be_here=lacks_file)) is None:
             return self._over_limit(WEB_FULL, address, Cause.NODE_FULL())
-        if (
-            app.web_clients_max
-            and self.traffic[app.id].connected + others(APP_WEB_CLIENTS, app.id) >= app.web_clients_max
-        ):
+        if app.web_clients_max and self.connections_of(app.id) >= app.web_clients_max:
             return self._over_limit(WEB_FULL, address, Cause.APP_FULL())
-        is_sharing = not app.web_clients_max and self.has_several_apps
-        if is_sharing and not self._is_within_share(app, web_clients_max):
-            return self._over_limit(WEB_FULL, address, Cause.NODE_NEARLY_FULL())
         who = f"{app.key} {host_of(address)}"
         if is_new and self._arrivals.is_over(who, app.web_clients_per_second, self.registry.backend.time()):
             return self._over_limit(WEB_TOO_FAST, address, Cause.CONNECTIONS_TOO_FAST())
+        if larger is not None:
+            displacement.displace(self, larger)
         return None
-
-    def _is_within_share(self, app: App, web_clients_max: int) -> bool:
-        """True if one more connection of this app leaves enough of the node's last ones to the other apps."""
-        own = self.traffic[app.id].connected + self.tally.of_others(APP_WEB_CLIENTS, app.id)
-        return is_within_share(own, web_clients_max - self.connection_count, limits.WEB_CLIENTS_SHARE_OF_FREE)
 
     def _over_limit(self, drop_reason: str, address: str, reason: Reason) -> Failure:
         self.registry.counters.drop(drop_reason, address)
@@ -326,6 +330,7 @@ class PusherService:
         socket_id = f"{self._origin}.{self._opened}"
         known = self, self._opened, output, encoders, app, socket_id, address, is_mute
         session = NamedSession(self.returns, app.prefix + web_client.encode(), *known) if web_client else kind(*known)
+        session.lane = self._lanes[app.id] % _LANES
         self.sessions[socket_id] = session
         self._sessions_of.setdefault(app.key, {})[session] = None
         self._count(session, 1)

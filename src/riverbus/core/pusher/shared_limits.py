@@ -33,6 +33,7 @@ ARRIVALS = 5  # clients, by the app's key and the host
 EVENTS = 6  # by the app's id
 USER_COMMANDS = 7  # by user
 USER_BYTES = 8
+DISPLACED = 9  # by the app's id: connections that one other worker has to end (displacement.py)
 
 Row: TypeAlias = tuple[int, str, int]  # what, by whom, and how much more
 
@@ -117,9 +118,21 @@ class Pool:
         for what, who, more in rows:
             if what <= MEMORY:
                 account.held.add(what, who, more)
-            for other in self._accounts:
-                if other is not account:
-                    other.news.add(what, who, more)
+            others = [other for other in self._accounts if other is not account]
+            if what == DISPLACED:
+                self._spread(others, who, more)
+                continue
+            for other in others:
+                other.news.add(what, who, more)
+
+    def _spread(self, accounts: list[Account], app_id: str, count: int) -> None:
+        """Divides the connections that an app has to give up among the workers that have the most of them."""
+
+        def kept(account: Account) -> int:
+            return account.held.get((APP_WEB_CLIENTS, app_id), 0) - account.news.get((DISPLACED, app_id), 0)
+
+        for _ in range(count if accounts else 0):
+            max(accounts, key=kept).news.add(DISPLACED, app_id, 1)
 
 
 # Rates are limited by windows of one second. What is refused does not count.

@@ -23,7 +23,7 @@ import msgspec
 from riverbus import limits
 from riverbus.core.access.tokens import Tokens
 from riverbus.core.loop.steps import Task
-from riverbus.core.model.shares import Shares
+from riverbus.core.model.shares import Shares, room_of
 from riverbus.core.pusher import grants
 from riverbus.core.pusher.provider_keys import ProviderKeys
 from riverbus.core.pusher.subscribing import is_private
@@ -133,9 +133,10 @@ class TokenWaits:
         held = self._held[session]
         held.messages.append(said)
         held.size += size
-        self._shares.add(session.app.id, size)
-        has_room = self._shares.has_room(session.app.id, limits.JWKS_HELD_BYTES_MAX, limits.PROCESS_SHARE_OF_FREE)
-        if held.size > limits.JWKS_CLIENT_BYTES_MAX or not has_room:
+        shares, app_id = self._shares, session.app.id
+        room = room_of(shares.held_by(app_id), shares.total, limits.JWKS_HELD_BYTES_MAX, session.pusher.app_count)
+        shares.add(app_id, size)
+        if held.size > limits.JWKS_CLIENT_BYTES_MAX or size > room:
             self.forget(session)
             session.fail(failure_of(Cause.PROVIDER_UNAVAILABLE(problem="too many messages wait for them")), "token")
 

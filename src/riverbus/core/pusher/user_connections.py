@@ -63,6 +63,9 @@ class StreamReader(AccessHolder, Protocol):
     def send_away(self, drop_reason: str, error: BusError | BadRequest) -> None:
         """Ends the reader with this error, and counts the drop reason."""
 
+    def is_connection_of(self, app_id: str) -> bool:
+        """True if the reader counts as a connection of this app. An event stream's session counts in its place."""
+
     def on_lease_regained(self) -> None:
         """Reads what has arrived while the access lease was lapsed."""
 

@@ -31,7 +31,7 @@ from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.user_connections import TERMINATED, UNKNOWN_USER
 from riverbus.core.pusher.watches import READER, Subject, stream_name
 from riverbus.core.streams.ports import EventEncoder, ReadClient, Shared, StreamSource
-from riverbus.core.streams.tenants import Tenant
+from riverbus.core.streams.user_quotas import User
 from riverbus.messages import BusError, Unavailable
 from riverbus.messages.http_streams import NO_MARK, Start, StreamFacts, StreamPage
 from riverbus.messages.pusher import App, BadRequest, Failure
@@ -55,7 +55,7 @@ class StreamRead(msgspec.Struct):
     address: str = ""
     origin: str = ""  # of a browser
     mark: int = NO_MARK  # of the offset `after`
-    tenant: Tenant | None = None  # the user whose share a live reader counts for
+    tenant: User | None = None  # the user whose share a live reader counts for
     page_bytes: int = 0  # if less than its kind of reader takes
     has_keepalives: bool = False  # its client wants to notice a silent node within seconds
     origin_refusal: OriginCheck | None = None  # of a browser's live read
@@ -250,6 +250,9 @@ class LiveReader(PageReader, BlockedRead):
         if self._awaits_lease:
             self._awaits_lease = False
             self.fetch()
+
+    def is_connection_of(self, app_id: str) -> bool:
+        return self.client is not None and self.read.app.id == app_id
 
     def release_client(self) -> ReadClient | None:
         client, self.client = self.client, None

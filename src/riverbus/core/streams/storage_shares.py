@@ -1,10 +1,10 @@
-"""Rejects stream writes from a tenant (an app or a user) that has used up its quota of memory or disk.
+"""Rejects stream writes from a user who has used up the quota of memory or disk (user_quotas.py).
 
-Streams do not record their owner, so a tenant's usage cannot be measured directly. Instead, each process estimates the
-usage by sampling the writes that it admits, much as a heap profiler samples allocations. The probability of sampling a
-write grows with its size. tenants.py identifies the tenants of a request.
+The state machine counts each app's streams exactly, but streams do not record their user. Each process therefore
+estimates a user's usage by sampling the writes that it admits, much as a heap profiler samples allocations. The
+probability of sampling a write grows with its size.
 
-A sample counts toward its tenants from the moment the write is admitted. It stops counting if the write is rejected, or
+A sample counts toward its user from the moment the write is admitted. It stops counting if the write is rejected, or
 if a later read shows that the stream no longer holds the data. This module therefore does not need to observe trimming,
 expiry or FLUSHALL.
 
@@ -31,7 +31,7 @@ from riverbus.core.model.rules import MEMORY
 from riverbus.core.ports.queries import ReadStream
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.streams.ports import StreamSource
-from riverbus.core.streams.tenants import Tenant, kind_of, may_take
+from riverbus.core.streams.user_quotas import User, may_take
 from riverbus.core.streams.writing import Change, Outcome
 from riverbus.messages import ID_MAX, BusError, MessageId, OutcomeUnknown
 from riverbus.messages.http_streams import NOW, StreamFacts, StreamPage
@@ -39,9 +39,8 @@ from riverbus.messages.pusher import BadRequest
 from riverbus.messages.refusals import Cause
 
 REPORT = "storage budgets"
-_QUESTION = cluster_query.encode(cluster_query.About(REPORT, {}))
 _REVIEW_S = 1.0
-_CHECKS_PER_TENANT = 64  # in one review
+_CHECKS_PER_USER = 64  # in one review
 _CHECKS_MAX = 256  # in flight
 # About what the state charges, beside the strings:
 _LEASED_KEY_COST = 1750  # a lease keeps the whole key in memory
@@ -55,10 +54,10 @@ _MESSAGE_COST = 24
 
 
 class Sample(msgspec.Struct, eq=False):
-    """A write that stands for `weight` bytes of its tenants."""
+    """A write that stands for `weight` bytes of its user."""
 
     ledger: Ledger
-    tenants: tuple[Tenant, ...]
+    user: User
     weight: int
     key: bytes
     ends_at_close: bool  # as a lease or a producer does
@@ -94,47 +93,54 @@ class SampleAccount:
 
 
 class Ledger:
-    """What the tenants hold of one budget."""
+    """What the users hold of one budget."""
 
     def __init__(self, title: str) -> None:
         self.title = title
         self.fill = Fill()  # as last reported, and the samples since then
-        self.accounts: dict[Tenant, SampleAccount] = {}
+        self.shares: dict[str, Fill] = {}  # likewise, by app id: how much of its equal share the app has used
+        self.accounts: dict[User, SampleAccount] = {}
         self._all = SampleAccount()
         self._added = 0  # samples since the last review
 
-    def exceeds(self, tenant: Tenant, part: float = 1.0) -> bool:
-        """True if a tenant that has an account would be refused, with only this part of the room that is free."""
-        held = min(self.accounts[tenant].weight, self.fill.used)
-        free = int(part * (self.fill.limit - self.fill.used))
-        return not may_take(tenant, held, free, self.fill.limit)
+    def exceeds(self, user: User, part: float = 1.0) -> bool:
+        """True if a user who has an account would be refused, with only this part of the room that is free.
+
+        If other apps have filled the budget, the quota applies to the equal share of the user's app instead.
+        """
+        held = min(self.accounts[user].weight, self.fill.used)
+        fills = self.fill, self.shares.get(user[0], self.fill)
+        return not any(may_take(held, int(part * (fill.limit - fill.used)), fill.limit) for fill in fills)
 
     def add(self, sample: Sample) -> None:
         self._all.add(sample)
-        for tenant in sample.tenants:
-            self.accounts.setdefault(tenant, SampleAccount()).add(sample)
+        self.accounts.setdefault(sample.user, SampleAccount()).add(sample)
         self._added += 1
-        self.fill = Fill(self.fill.used + sample.weight, self.fill.limit)
+        self._count(sample.user[0], sample.weight)
+
+    def _count(self, app_id: str, more: int) -> None:
+        self.fill = Fill(self.fill.used + more, self.fill.limit)
+        if (share := self.shares.get(app_id)) is not None:
+            self.shares[app_id] = Fill(share.used + more, share.limit)
 
     def cancel(self, sample: Sample) -> None:
         """Undoes `add`, for a write that has stored nothing."""
         self.remove(sample)
-        self.fill = Fill(self.fill.used - sample.weight, self.fill.limit)
+        self._count(sample.user[0], -sample.weight)
 
     def remove(self, sample: Sample) -> None:
         self._all.remove(sample)
-        for tenant in sample.tenants:
-            self.accounts[tenant].remove(sample)
-            if not self.accounts[tenant].samples:
-                del self.accounts[tenant]
+        self.accounts[sample.user].remove(sample)
+        if not self.accounts[sample.user].samples:
+            del self.accounts[sample.user]
 
     def due(self) -> Iterator[Sample]:
         """Yields the samples to check: two for each new one, which bounds the stale ones, and those near a refusal."""
         added, self._added = self._added, 0
         yield from self._all.rotate(2 * added)
-        for tenant in [each for each in self.accounts if self.exceeds(each, 0.5)]:
-            account = self.accounts[tenant] = self.accounts.pop(tenant)  # the others come first next time
-            yield from account.rotate(_CHECKS_PER_TENANT)
+        for user in [each for each in self.accounts if self.exceeds(each, 0.5)]:
+            account = self.accounts[user] = self.accounts.pop(user)  # the others come first next time
+            yield from account.rotate(_CHECKS_PER_USER)
 
 
 _Cost: TypeAlias = tuple[Ledger, int, bool]  # so many bytes of a budget, and whether the stream's end frees them
@@ -151,24 +157,23 @@ class StorageShares:
         self._disk = Ledger("the cluster's disk")
         self._checking: set[Sample] = set()
         self._is_reviewing = False
-        self._has_new_writes = False
+        self._writing_apps: set[str] = set()  # whose users have written since the last review
 
-    def admit(self, tenants: tuple[Tenant, ...], command: Change, asker: object) -> None:
-        """Counts a write for its tenants, or raises BadRequest. If `asker` is then `unsettled`, call `settle` later."""
-        self._has_new_writes = True
+    def admit(self, user: User, command: Change, asker: object) -> None:
+        """Counts a write for its user, or raises BadRequest. If `asker` is then `unsettled`, call `settle` later."""
+        self._writing_apps.add(user[0])
         if not self._is_reviewing:
             self._review()
         if isinstance(command, StreamDelete) or not self._memory.fill.limit:
             return
         costs = self._costs_of(command)
         for ledger, _, _ in costs:
-            for tenant in tenants:
-                if tenant in ledger.accounts and ledger.exceeds(tenant):
-                    raise BadRequest(Cause.STORAGE_SHARE_USED(tenant=kind_of(tenant), resource=ledger.title))
+            if user in ledger.accounts and ledger.exceeds(user):
+                raise BadRequest(Cause.STORAGE_SHARE_USED(resource=ledger.title))
         for ledger, size, ends_at_close in costs:
             interval = ledger.fill.limit // limits.SHARE_SAMPLES
             if size > interval * self._random():
-                sample = Sample(ledger, tenants, max(size, interval), command.key, ends_at_close)
+                sample = Sample(ledger, user, max(size, interval), command.key, ends_at_close)
                 ledger.add(sample)
                 self.unsettled.setdefault(asker, []).append(sample)
 
@@ -208,13 +213,12 @@ class StorageShares:
             return [(ledger, messages, False)]
         return [(ledger, messages, False), (self._memory, _PRODUCER_COST + len(producer.id), True)]
 
-    # --- reviews: one a second, while tenants write or one is above its share -----------------------------------------
+    # --- reviews: one a second, while users write or one is above the quota ------------------------------------------
 
     def _review(self) -> None:
         ledgers = self._memory, self._disk
-        is_refusing = any(ledger.exceeds(tenant) for ledger in ledgers for tenant in ledger.accounts)
-        self._is_reviewing = self._has_new_writes or is_refusing
-        self._has_new_writes = False
+        is_refusing = any(ledger.exceeds(user) for ledger in ledgers for user in ledger.accounts)
+        self._is_reviewing = bool(self._writing_apps) or is_refusing
         if not self._is_reviewing:
             return
         room = (_CHECKS_MAX - len(self._checking)) // len(ledgers)
@@ -223,7 +227,9 @@ class StorageShares:
             if sample.until is not None and sample not in self._checking:
                 self._checking.add(sample)
                 self._source.read(ReadStream(sample.key, NOW), False, partial(self._on_checked, sample))
-        self._registry.ask_node(_QUESTION, self._on_budgets)
+        apps = dict.fromkeys([*self._writing_apps, *(app_id for each in ledgers for app_id, _ in each.accounts)], "")
+        self._writing_apps.clear()
+        self._registry.ask_node(cluster_query.encode(cluster_query.About(REPORT, apps)), self._on_budgets)
 
     def _on_checked(self, sample: Sample, page: StreamPage | BusError) -> None:
         self._checking.remove(sample)
@@ -234,6 +240,7 @@ class StorageShares:
         reports = cluster_query.decode_answers(answers, NodeReport)
         if reports and reports[0].json:
             fills = msgspec.json.decode(reports[0].json, type=dict[str, Fill])
-            self._memory.fill = fills["retained"]
-            self._disk.fill = fills["stored"]
+            for budget, ledger in (("retained", self._memory), ("stored", self._disk)):
+                ledger.fill, prefix = fills[budget], f"{budget} "
+                ledger.shares = {it.removeprefix(prefix): fill for it, fill in fills.items() if it.startswith(prefix)}
         self._backend.schedule(self._backend.time() + _REVIEW_S, self._review)

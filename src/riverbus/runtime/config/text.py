@@ -80,7 +80,7 @@ _TAIL = """\
 # stream_prefix = "1@riverbus:stream:"  # the HTTP stream `runs/7` is stored under the key `1@riverbus:stream:runs/7`
 # stream_ttl = "7d"      # expiry of a stream whose PUT request sets none; if omitted, such streams never expire
 # stream_idle = "5m"     # abandon an open stream with no writer after this long without an append; off if omitted
-# stream_shares = true   # if false, the app and its users have no quota, so their streams may use all memory and disk
+# stream_shares = true   # if false, the app's users have no quotas, so one user's streams may use all of the app's room
 # stream_bytes = "64MiB" # maximum size to which HTTP appends can grow a stream
 # enabled = true
 # [app.tokens]           # also accept tokens from an identity provider; see docs/reference/identity-providers.md

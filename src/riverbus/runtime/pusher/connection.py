@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from riverbus import limits
 from riverbus._native import Answer, WebSocketReader
 from riverbus.core.model.counters import WEB_OVERSIZED
+from riverbus.core.model.tenants import OUTSIDE
 from riverbus.core.pusher.listeners import Admitted, Start, WebListener
 from riverbus.core.pusher.session import WebSession
 from riverbus.messages.pusher import App, Failure, failure_of
@@ -118,7 +119,8 @@ class WebConnection(ClientSocket):
     def take(self, items: Sequence[Item]) -> None:
         """Queues the items that the WebSocket reader has parsed, and handles them when the pace allows."""
         self._unheard = [*self._unheard, *items] if self._unheard else items
-        self._server.scheduler.submit(self.transport, self._hear)
+        app_id = OUTSIDE if self.session is None else self.session.app.id
+        self._server.scheduler.submit(self.transport, self._hear, app_id)
 
     def _hear(self) -> bool:
         """Handles one piece of the input. True if there is more."""
@@ -161,7 +163,8 @@ class WebConnection(ClientSocket):
         self.close()
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._server.scheduler.submit(self.transport, self._end)
+        app_id = OUTSIDE if self.session is None else self.session.app.id
+        self._server.scheduler.submit(self.transport, self._end, app_id)
 
     def _end(self) -> None:
         session = self.session

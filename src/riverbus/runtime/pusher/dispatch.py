@@ -30,7 +30,8 @@ from riverbus import limits
 from riverbus._native import Request
 from riverbus.core.delivery.starts import shards_of
 from riverbus.core.model.counters import API_UNSIGNED, EVENT_LARGE, EVENTS_FAST, WEB_OVERLOADED
-from riverbus.core.model.shares import Shares
+from riverbus.core.model.shares import Shares, room_of
+from riverbus.core.model.tenants import OUTSIDE
 from riverbus.core.pusher.publishing import BadRequest
 from riverbus.core.pusher.service import PusherService
 from riverbus.messages import BusError
@@ -41,6 +42,7 @@ from riverbus.runtime.config.units import Address
 from riverbus.runtime.http_server import HttpServer, connection_of
 from riverbus.runtime.pusher import responses
 from riverbus.runtime.pusher.input_scheduler import InputScheduler
+from riverbus.runtime.pusher.request_scheduler import RequestScheduler
 from riverbus.runtime.pusher.responses import Response
 from riverbus.runtime.turn import Turn
 
@@ -88,6 +90,13 @@ class Route:
     waits: int = 1  # how many times its handler may wait as long as a command may
     # Whether a GET asks for a lasting connection, and so waits behind others. Its handler must call `overload_error`.
     is_newcomer: Callable[[Exchange], bool] | None = None
+
+    def serve(self, exchanges: Sequence[Exchange]) -> None:
+        try:
+            self.handle(exchanges)
+        except Exception as error:  # noqa: BLE001
+            for exchange in exchanges:
+                exchange.fail(error)
 
 
 class Target(msgspec.Struct, frozen=True):
@@ -147,6 +156,7 @@ class Port(Protocol):
     proxy_watch: ProxyWatch
     pusher: PusherService
     scheduler: InputScheduler
+    requests: RequestScheduler
     bodies: Shares  # the bytes of large bodies whose requests have no response yet
     turn: Turn
 
@@ -155,6 +165,8 @@ class Port(Protocol):
     def screen(self, exchange: Exchange) -> None: ...
 
     def address_of(self, exchange: Exchange) -> Address: ...
+
+    def app_asked_for(self, exchange: Exchange) -> App | None: ...
 
     def on_refused(self, exchange: Exchange, reason: Reason) -> None: ...
 
@@ -196,6 +208,9 @@ class Exchange(msgspec.Struct, eq=False):
     token_error: Reason | None = None  # why its token can't be judged even then
     wait_s: float = 0.0  # the wait of commands that its deadline allows for
     counted_bytes: int = 0  # in `Port.bodies`
+    is_queued: bool = False  # it waits in `Port.requests`
+    written_bytes: int = 0  # what it holds of the window there
+    lacks_file: bool = False  # file descriptors are short, so it needs the place of another app's client
 
     def is_waiting(self) -> bool:
         """True until the request has a response, such as a 504, or its connection is lost."""
@@ -221,16 +236,18 @@ class Exchange(msgspec.Struct, eq=False):
 class _Newcomer:
     """A request for a WebSocket or an event stream, until its turn. Its connection is read, to see if it leaves."""
 
-    __slots__ = ("_connection", "_exchange")
+    __slots__ = ("_app_id", "_connection", "_exchange")
 
     def __init__(self, exchange: Exchange) -> None:
         self._exchange = exchange
         self._connection = connection_of(exchange.request)
+        app = exchange.port.app_asked_for(exchange)
+        self._app_id = OUTSIDE if app is None else app.id
 
     def arrive(self) -> None:
         self._exchange.has_queued = True
         self._connection.watch(self._on_gone)
-        self._exchange.port.scheduler.arrive(self)
+        self._exchange.port.scheduler.arrive(self, self._app_id)
 
     def admit(self) -> None:
         self._end_wait()
@@ -245,7 +262,7 @@ class _Newcomer:
 
     def _on_gone(self) -> None:
         self._connection.watch(None)
-        self._exchange.port.scheduler.leave(self)
+        self._exchange.port.scheduler.leave(self, self._app_id)
         self._exchange.fail(BadRequest(Cause.CLIENT_GONE()))
 
 
@@ -263,8 +280,12 @@ def serve(port: Port, requests: Sequence[Request]) -> None:
         if not exchange.is_dispatched:
             batches.setdefault(exchange.target.route, []).append(exchange)
     for route, exchanges in batches.items():
-        if ready := _admit(port, route, exchanges):
-            _handle(route, ready)
+        if not (ready := _admit(port, route, exchanges)):
+            continue
+        if route.is_counted and port.pusher.app_count > 1:
+            port.requests.submit(ready)
+        else:
+            route.serve(ready)
 
 
 def knows_apps(exchange: Exchange) -> bool:
@@ -397,6 +418,8 @@ def respond(exchanges: Sequence[Exchange], outcomes: Sequence[Response]) -> None
         request, status = exchange.request, response.status
         if exchange.counted_bytes:
             _count_body(exchange, 0)
+        if exchange.written_bytes:
+            port.requests.release(exchange)
         if exchange.target.route.is_counted and not request.is_answered:
             counters.api_answers[f"{status}"] += 1
             if status in _DROPS:
@@ -438,11 +461,14 @@ def _admit(port: Port, route: Route, exchanges: Sequence[Exchange]) -> list[Exch
     """
     wait_s = port.pusher.registry.backend.wait_s
     service, answer_s, ready = port.http.service, _answer_s(route, wait_s), []
+    is_shared = port.pusher.app_count > 1
     for exchange in exchanges:
         request, is_new = exchange.request, not exchange.is_authorized
         try:
             if is_new and route.authorize is not None:
                 route.authorize(exchange)
+                if is_shared and exchange.app:
+                    connection_of(request).charge_to(exchange.app.id)
             exchange.is_authorized = True
             if route.body_max:
                 if is_new and not request.is_complete:
@@ -466,7 +492,8 @@ def _admit(port: Port, route: Route, exchanges: Sequence[Exchange]) -> list[Exch
             if route.is_newcomer is not None and route.is_newcomer(exchange) and not exchange.has_queued:
                 _Newcomer(exchange).arrive()
             else:
-                port.scheduler.submit(request.connection.transport, partial(_handle_paced, exchange))
+                act = partial(_handle_paced, exchange)
+                port.scheduler.submit(request.connection.transport, act, _app_id_of(exchange))
         else:
             request.set_deadline(answer_s)
             ready.append(exchange)
@@ -475,11 +502,10 @@ def _admit(port: Port, route: Route, exchanges: Sequence[Exchange]) -> list[Exch
 
 def _admit_body(exchange: Exchange) -> None:
     """Counts what has arrived of a request's body. Raises BadRequest if its app has no room for that."""
-    port = exchange.port
-    _count_body(exchange, exchange.request.body_bytes)
-    uncounted = port.http.service.body_bytes - port.bodies.total
-    app_id = _app_id_of(exchange)
-    if not port.bodies.has_room(app_id, limits.API_BODIES_BYTES_MAX, limits.PROCESS_SHARE_OF_FREE, uncounted):
+    port, size = exchange.port, exchange.request.body_bytes
+    _count_body(exchange, size)
+    held, total = port.bodies.held_by(_app_id_of(exchange)) - size, port.http.service.body_bytes - size
+    if size > room_of(held, total, limits.API_BODIES_BYTES_MAX, port.pusher.app_count):
         raise BadRequest(Cause.NODE_BUSY())
 
 
@@ -489,7 +515,7 @@ def _count_body(exchange: Exchange, size: int) -> None:
 
 
 def _app_id_of(exchange: Exchange) -> str:
-    return exchange.app.id if exchange.app else ""
+    return exchange.app.id if exchange.app else OUTSIDE
 
 
 def _await_body(request: Request, route: Route) -> None:
@@ -507,15 +533,7 @@ def _handle_paced(exchange: Exchange) -> None:
         exchange.fail(BadRequest(Cause.CLIENT_GONE()))
     else:
         request.set_deadline(_answer_s(exchange.target.route, exchange.wait_s))
-        _handle(exchange.target.route, [exchange])
-
-
-def _handle(route: Route, exchanges: Sequence[Exchange]) -> None:
-    try:
-        route.handle(exchanges)
-    except Exception as error:  # noqa: BLE001
-        for exchange in exchanges:
-            exchange.fail(error)
+        exchange.target.route.serve([exchange])
 
 
 def _on_fault(exchange: Exchange, status: int, text: str) -> None:
@@ -524,7 +542,9 @@ def _on_fault(exchange: Exchange, status: int, text: str) -> None:
     If the client has left and a handler has the request, the handler goes on, and its response is counted.
     """
     is_late = status == 504 and exchange.is_dispatched
-    if is_late and (more_s := _extend(exchange)):
+    if is_late and exchange.is_queued:
+        exchange.port.requests.give_up(exchange)
+    elif is_late and (more_s := _extend(exchange)):
         exchange.request.set_deadline(more_s)
     elif not exchange.is_dispatched or not exchange.request.connection.transport.is_closing():
         exchange.fail(TimeoutError() if status == 504 else BadRequest(FAULTS[status](problem=text)))

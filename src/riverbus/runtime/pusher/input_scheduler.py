@@ -7,21 +7,23 @@ that waits, in this order:
 2. Newcomers, which ask for a WebSocket or an event stream. One is admitted even if the time is used up.
 3. Further pieces of clients that have sent much at once. So one such client can't keep newcomers out.
 
-Each queue is in order of arrival. A newcomer that still waits after WEB_NEWCOMER_WAIT_S is turned away.
+Each step serves the app that has used the least time first (app_queues.py), and an app's clients in order of arrival.
+A newcomer that still waits after WEB_NEWCOMER_WAIT_S is turned away.
 
-Publishing is not paced, and makes the turns of a busy process long. The time for step 1 grows with them: with a fixed
+Publishing can make the turns of a busy process long. The time for step 1 grows with them, because with a fixed
 time, connected clients would get an ever smaller share.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import Callable
 from time import perf_counter
 from typing import Protocol
 
 from riverbus import limits
+from riverbus.core.model.tenants import OUTSIDE
+from riverbus.runtime.pusher.app_queues import AppQueues
 
 Act = Callable[[], bool | None]  # True: it has more to do, and is called again
 
@@ -37,19 +39,18 @@ class Newcomer(Protocol):
 class InputScheduler:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        # What each connection waits for. A plain dict would be slow: to find its first item it passes all deleted ones.
-        self._queue: OrderedDict[asyncio.Transport, list[Act]] = OrderedDict()
-        self._newcomers: OrderedDict[Newcomer, float] = OrderedDict()  # with their times of arrival
+        self._queue: AppQueues[asyncio.Transport, list[Act]] = AppQueues()  # what each connection waits for
+        self._newcomers: AppQueues[Newcomer, float] = AppQueues()  # with their times of arrival
         self._left_s = limits.WEB_TURN_S  # for input that is handled as it arrives
         self._paused_at: float | None = None  # when the last turn stopped, if it left any waiting
         self._is_scheduled = False
 
-    def submit(self, transport: asyncio.Transport, act: Act) -> None:
-        """Calls `act` now, or after the connected clients that wait. By then the connection may have ended."""
+    def submit(self, transport: asyncio.Transport, act: Act, app_id: str = OUTSIDE) -> None:
+        """Calls `act` now, or after the app's clients that wait. By then the connection may have ended."""
         if not self._is_scheduled:
             self._is_scheduled = True
             self._loop.call_soon(self._go_on)
-        if not self._queue and self._left_s > 0:
+        if not self._queue.count and self._left_s > 0:
             began = perf_counter()
             has_more = act()
             self._left_s -= perf_counter() - began
@@ -57,23 +58,28 @@ class InputScheduler:
                 return
         if not transport.is_closing():
             transport.pause_reading()
-        self._queue.setdefault(transport, []).append(act)
+        self._queue.add(app_id, transport, []).append(act)
 
-    def arrive(self, newcomer: Newcomer) -> None:
-        """Admits a newcomer now if nobody waits. Otherwise it waits too, or is turned away if too many do."""
+    def arrive(self, newcomer: Newcomer, app_id: str = OUTSIDE) -> None:
+        """Admits a newcomer now if nobody waits. Otherwise it waits too.
+
+        If too many wait, the latest newcomer of the app with the most newcomers is turned away.
+        """
         self._schedule()
-        if len(self._newcomers) >= limits.WEB_NEWCOMERS_MAX:
-            newcomer.turn_away()
-        elif self._queue or self._newcomers or self._left_s <= 0:
-            self._newcomers[newcomer] = self._loop.time()
+        newcomers = self._newcomers
+        if self._queue.count or newcomers.count or self._left_s <= 0:
+            newcomers.add(app_id, newcomer, self._loop.time())
+            if newcomers.count > limits.WEB_NEWCOMERS_MAX:
+                longest = max(newcomers.lanes[app_id], *newcomers.lanes.values(), key=len)
+                newcomers.take(longest, newest=True)[0].turn_away()
         else:
             began = perf_counter()
             newcomer.admit()
             self._left_s -= perf_counter() - began
 
-    def leave(self, newcomer: Newcomer) -> None:
+    def leave(self, newcomer: Newcomer, app_id: str = OUTSIDE) -> None:
         """Removes a newcomer that waits."""
-        del self._newcomers[newcomer]
+        self._newcomers.remove(app_id, newcomer)
 
     def _schedule(self) -> None:
         if not self._is_scheduled:
@@ -87,16 +93,16 @@ class InputScheduler:
         began = perf_counter()
         until = began + limits.WEB_TURN_S
         try:
-            if self._queue:
+            if self._queue.count:
                 self._serve_round(began + self._first_round_s(began))
-            if self._newcomers:
+            if self._newcomers.count:
                 self._admit_newcomers(until)
                 self._turn_away_overdue()
-            while self._queue and perf_counter() < until:
+            while self._queue.count and perf_counter() < until:
                 self._serve_round(until)
         finally:
             self._paused_at = None
-            if self._queue or self._newcomers:
+            if self._queue.count or self._newcomers.count:
                 self._paused_at = perf_counter()
                 self._schedule()
 
@@ -107,39 +113,42 @@ class InputScheduler:
         return min(share_s, limits.WEB_TURN_S * limits.WEB_TURN_STRETCH_MAX)
 
     def _serve_round(self, until: float) -> None:
-        """Serves each waiting connection once, or as many as the time allows, and at least one."""
-        queue = self._queue
-        for _ in range(len(queue)):
-            transport, acts = queue.popitem(last=False)
+        """Serves as many pieces as there are waiting connections, or as the time allows, and at least one."""
+        queue, now = self._queue, perf_counter()
+        for _ in range(queue.count):
+            if (lane := queue.least_served()) is None:
+                break
+            transport, acts = queue.take(lane)
             act = acts.pop(0)
             if acts:
-                queue[transport] = acts
+                queue.add(lane.app_id, transport, acts)
             elif not transport.is_closing():
                 transport.resume_reading()
             if act():
                 if not transport.is_closing():
                     transport.pause_reading()
-                queue.setdefault(transport, []).insert(0, act)
-            if perf_counter() >= until:
+                queue.add(lane.app_id, transport, []).insert(0, act)
+            began, now = now, perf_counter()
+            lane.used_s += now - began
+            if now >= until:
                 break
 
     def _admit_newcomers(self, until: float) -> None:
         """Admits as many newcomers as the time allows, and at least one."""
-        while self._newcomers:
-            newcomer, _ = self._newcomers.popitem(last=False)
-            newcomer.admit()
-            if perf_counter() >= until:
+        now = perf_counter()
+        while (lane := self._newcomers.least_served()) is not None:
+            self._newcomers.take(lane)[0].admit()
+            began, now = now, perf_counter()
+            lane.used_s += now - began
+            if now >= until:
                 break
 
     def _turn_away_overdue(self) -> None:
         """Turns away those that have waited too long. This has its own time, as a busy turn would leave it none."""
         until = perf_counter() + limits.WEB_TURN_S
         now = self._loop.time()
-        while self._newcomers:
-            newcomer, arrived_at = next(iter(self._newcomers.items()))
-            if now - arrived_at < limits.WEB_NEWCOMER_WAIT_S:
-                break
-            del self._newcomers[newcomer]
-            newcomer.turn_away()
-            if perf_counter() >= until:
-                break
+        for lane in list(self._newcomers.lanes.values()):
+            while lane and now - next(iter(lane.values())) >= limits.WEB_NEWCOMER_WAIT_S:
+                self._newcomers.take(lane)[0].turn_away()
+                if perf_counter() >= until:
+                    return

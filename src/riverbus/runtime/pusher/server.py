@@ -25,7 +25,8 @@ from riverbus.core.access.tokens import bearer_of
 from riverbus.core.model.counters import API_CROWDED, CLIENTS_MEMORY, NODE_UNFIT, WEB_FULL, WEB_OVERSIZED, WEB_REFUSED
 from riverbus.core.model.membership import name_of
 from riverbus.core.model.shares import Shares
-from riverbus.core.pusher import admissions, grants, listeners
+from riverbus.core.model.tenants import OUTSIDE
+from riverbus.core.pusher import admissions, displacement, grants, listeners
 from riverbus.core.pusher.listeners import Admitted, Credentials
 from riverbus.core.pusher.session import WebSession
 from riverbus.messages.event_streams import id_bytes_max
@@ -46,6 +47,7 @@ from riverbus.runtime.pusher.drain import Period, end_gradually, period_of
 from riverbus.runtime.pusher.input_scheduler import InputScheduler
 from riverbus.runtime.pusher.jwks import JwksFetcher
 from riverbus.runtime.pusher.oversized import OversizedStarts
+from riverbus.runtime.pusher.request_scheduler import RequestScheduler
 from riverbus.runtime.pusher.responses import (
     EVENT_STREAM,
     HEALTHY,
@@ -109,6 +111,7 @@ class PusherServer:
         self.pusher = core.pusher
         self.loop = asyncio.get_running_loop()
         self.scheduler = InputScheduler(self.loop)
+        self.requests = RequestScheduler(self.loop, core)
         self.bodies = Shares()
         self.oversized = OversizedStarts()
         self.intake = Intake(receive, sys.maxsize)  # of the WebSockets
@@ -256,7 +259,8 @@ class PusherServer:
 
         Call it after the response.
         """
-        for connection in self.http.unread.add(connection_of(exchange.request)):
+        app = self.app_asked_for(exchange)
+        for connection in self.http.unread.add(connection_of(exchange.request), OUTSIDE if app is None else app.id):
             self.pusher.registry.counters.drop(CLIENTS_MEMORY, connection.peer.host)
             connection.transport.abort()
 
@@ -337,13 +341,33 @@ class PusherServer:
 
     # --- WebSockets and event streams ---------------------------------------------------------------------------------
 
+    def app_asked_for(self, exchange: Exchange) -> App | None:
+        """Returns the app that a request names, even if the request is not authorized yet."""
+        return exchange.app or self.pusher.apps.get(self._key_of(exchange))
+
+    def _key_of(self, exchange: Exchange) -> str:
+        if exchange.target.route is self._stream:
+            return exchange.target.path.removeprefix(f"{exchange.target.prefix}/sse/").partition("/")[0]
+        if "key" in exchange.target.params:
+            return exchange.target.params["key"]
+        folder, key = ["", *exchange.request.path.rstrip("/").split("/")][-2:]
+        return unquote(key) if unquote(folder) == "app" else ""
+
+    def has_file_for(self, exchange: Exchange) -> bool:
+        """True if a lasting connection can have a file descriptor, perhaps that of a larger app's client."""
+        exchange.lacks_file = are_short()
+        if not exchange.lacks_file:
+            return True
+        app = self.app_asked_for(exchange)
+        return app is not None and displacement.larger_app(self.pusher, app, must_be_here=True) is not None
+
     def _hand_over(self, open_: Callable[[Exchange, str], Response | None], exchange: Exchange) -> Response | None:
         """Gives a request's connection to `open_`, or aborts it if file descriptors are short.
 
         `open_` takes the connection over, or returns its last response. Until that is read, it can be evicted.
         """
         exchange.request.keep_alive = False
-        if are_short():  # no answer: over TLS, that would keep it open
+        if not self.has_file_for(exchange):  # no answer: over TLS, that would keep it open
             self.pusher.registry.counters.drop(WEB_FULL, connection_of(exchange.request).peer.host)
             self.on_refused(exchange, Cause.NODE_OUT_OF_FILES())
             exchange.request.connection.transport.abort()
@@ -361,8 +385,8 @@ class PusherServer:
         extension = "" if self._deflater is None else handshake.compression(request)
         if isinstance(extension, Response):
             return extension
-        *path, folder, app_key = ["", "", *map(unquote, request.path.rstrip("/").split("/"))]
-        app = self._admit(app_key if folder == "app" else "", request, address)
+        path = [*map(unquote, request.path.rstrip("/").split("/")[:-2])]
+        app = self._admit(self._key_of(exchange), request, address)
         transport.write(handshake.acceptance(request, extension))
         connection = WebConnection(self, transport)
         if isinstance(app, Failure):
@@ -371,7 +395,7 @@ class PusherServer:
         else:
             name = path[-1] if path[-2:-1] == ["page"] else ""
             deflater = self._deflater if extension else None
-            session = connection.open(app, self._encoders[app_key], address, name, request.header(b"origin"), deflater)
+            session = connection.open(app, self._encoders[app.key], address, name, request.header(b"origin"), deflater)
             session.origin_refusal = origins.check_of(request.headers)
         request.connection.detach()
         return None
@@ -460,7 +484,7 @@ class PusherServer:
         app = self.pusher.apps[app_key]
         # A request that has waited was counted before its wait.
         is_new = not request.state.has_awaited_token and request.state.has_all_events is None
-        return self.pusher.crowd(app, address, self.web_clients_max, is_new) or app
+        return self.pusher.crowd(app, address, self.web_clients_max, is_new, request.state.lacks_file) or app
 
 
 def _begin_stream(request: Request, is_over: bool, comment: str = "", headers: Sequence[str] = ()) -> None:

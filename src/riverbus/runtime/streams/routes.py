@@ -27,13 +27,12 @@ from riverbus.core.streams.ports import EventEncoder, Shared
 from riverbus.core.streams.reading import LiveReader, StreamRead
 from riverbus.core.streams.service import MissingRight
 from riverbus.core.streams.storage_shares import StorageShares
-from riverbus.core.streams.tenants import may_wait, tenants_of
+from riverbus.core.streams.user_quotas import may_wait, user_of
 from riverbus.core.streams.writing import Change, Outcome, PendingWrite, Writes
 from riverbus.messages import BusError
 from riverbus.messages.http_streams import NOW, LeaseRequest, StreamPage
 from riverbus.messages.pusher import App, BadRequest
 from riverbus.messages.refusals import Cause, Reason
-from riverbus.runtime.descriptors import are_short
 from riverbus.runtime.http_server import connection_of
 from riverbus.runtime.pusher import origins
 from riverbus.runtime.pusher.dispatch import (
@@ -84,6 +83,8 @@ class StreamPort(Port, Protocol):
 
     turn: Turn
     web_clients_max: int
+
+    def has_file_for(self, exchange: Exchange) -> bool: ...
 
     def weigh(self, exchange: Exchange) -> None: ...
 
@@ -218,8 +219,7 @@ class StreamRoutes:
     def _add_write(self, exchange: Exchange) -> None:
         """Reads a request, and adds it to the batch. Raises BadRequest."""
         request, app, (key, grant) = exchange.request, exchange.app, exchange.subject
-        has_share = grant is not None or self._pusher.has_several_apps  # the only app's backend may use everything
-        tenants = tenants_of(app.id, grant) if has_share and app.stream_shares is not False else ()
+        user = None if grant is None else user_of(app, grant)
         command: Change | LeaseRequest
         if request.method == "DELETE":
             command = StreamDelete(key)
@@ -229,13 +229,13 @@ class StreamRoutes:
             read = requests.read_append if request.method == "POST" else requests.read_create
             command = read(app, key, request.headers, request.body)
         if isinstance(command, LeaseRequest):
-            self._renewals.begin(exchange, key, command, tenants, self.server.http.service.is_draining)
+            self._renewals.begin(exchange, key, command, user, self.server.http.service.is_draining)
             return
         most = app.events_per_second
         if most and self._pusher.event_rates.is_over(app.id, most, self._core.time()):
             raise BadRequest(Cause.EVENTS_TOO_FAST(most=most))
-        if tenants:
-            self._shares.admit(tenants, command, exchange)
+        if user is not None:
+            self._shares.admit(user, command, exchange)
         try:
             self._writes.add(command, exchange)
         except BadRequest as refusal:
@@ -320,17 +320,18 @@ class StreamRoutes:
             read.tenant = read.app.id, read.user
         if overload := overload_error(exchange, read.address):
             raise BadRequest(overload)
-        if are_short():
+        if not self.server.has_file_for(exchange):
             self._count_refusal(WEB_FULL, exchange)
             exchange.request.keep_alive = False
             raise BadRequest(Cause.NODE_OUT_OF_FILES())
-        if refusal := self._pusher.crowd(read.app, read.address, self.server.web_clients_max, is_new):
+        pusher, limit = self._pusher, self.server.web_clients_max
+        if read.tenant:  # before `crowd`, which may displace another client for this one
+            held, of_app = self._core.streams.live_readers.held_by(read.tenant), pusher.connections_of(read.app.id)
+            if not may_wait(held, of_app, pusher.connection_count, limit, pusher.app_count):
+                self._count_refusal(WEB_FULL, exchange)
+                raise BadRequest(Cause.READER_SHARE_USED())
+        if refusal := pusher.crowd(read.app, read.address, limit, is_new, exchange.lacks_file):
             raise BadRequest(refusal.message)
-        limit = self.server.web_clients_max
-        free = limit - self._pusher.connection_count
-        if read.tenant and not may_wait(self._core.streams.live_readers, read.tenant, free, limit):
-            self._count_refusal(WEB_FULL, exchange)
-            raise BadRequest(Cause.READER_SHARE_USED())
 
 
 class _Get:

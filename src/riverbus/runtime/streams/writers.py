@@ -10,8 +10,8 @@ import msgspec
 
 from riverbus import limits
 from riverbus.commands import WRITER_OUTCOMES, StreamTake, StreamWritten
-from riverbus.core.model.shares import Shares
-from riverbus.core.streams.tenants import Tenant, may_wait
+from riverbus.core.model.shares import Shares, room_of
+from riverbus.core.streams.user_quotas import User, may_wait
 from riverbus.core.streams.writing import Change
 from riverbus.messages import BusError, NotAccepted
 from riverbus.messages.http_streams import LeaseNews, LeaseRequest
@@ -37,24 +37,26 @@ def response_of(command: Change, written: StreamWritten, shard: int) -> Response
 class Renewals:
     """The requests that wait for news of their leases.
 
-    None is refused, which could abandon a writer. Beyond the limit or its tenant's share, it is answered at once.
+    None is refused, which could abandon a writer. Beyond its app's share or its user's quota, it is answered at once.
     """
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._waiting: dict[Exchange, tuple[Tenant, ...]] = {}
-        self._shares = Shares()
+        self._waiting: dict[Exchange, User | None] = {}
+        self._of_apps = Shares()
+        self._of_users = Shares()
 
     def begin(
-        self, exchange: Exchange, key: bytes, request: LeaseRequest, tenants: tuple[Tenant, ...], is_draining: bool
+        self, exchange: Exchange, key: bytes, request: LeaseRequest, user: User | None, is_draining: bool
     ) -> None:
-        free = limits.LEASE_WAITS_MAX - len(self._waiting)
-        has_room = free > 0 and all(may_wait(self._shares, tenant, free, limits.LEASE_WAITS_MAX) for tenant in tenants)
+        use = self._of_apps.held_by(exchange.app.id), len(self._waiting), limits.LEASE_WAITS_MAX
+        apps = self._core.pusher.app_count
+        has_room = room_of(*use, apps) > 0 and (user is None or may_wait(self._of_users.held_by(user), *use, apps))
         if is_draining or not has_room:
             request = request._replace(wait_ms=0)
-        self._waiting[exchange] = tenants
-        for tenant in tenants:
-            self._shares.add(tenant, 1)
+        self._waiting[exchange] = user
+        self._of_apps.add(exchange.app.id, 1)
+        self._of_users.add(user, 1)
         exchange.request.set_deadline(inf)  # the call has its own
         connection_of(exchange.request).hold(lambda: None)  # it ends soon, whether or not its client stays
         self._core.streams.source.renew_lease(key, request, partial(self._answer, exchange))
@@ -67,8 +69,8 @@ class Renewals:
     def _answer(self, exchange: Exchange, news: LeaseNews | BusError) -> None:
         if exchange not in self._waiting:
             return
-        for tenant in self._waiting.pop(exchange):
-            self._shares.add(tenant, -1)
+        self._of_apps.add(exchange.app.id, -1)
+        self._of_users.add(self._waiting.pop(exchange), -1)
         connection_of(exchange.request).release()
         if isinstance(news, BusError):
             exchange.respond(responses.failure(news))

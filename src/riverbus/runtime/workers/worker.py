@@ -113,6 +113,7 @@ class Worker(GatewayDriver):
             case Deal(is_http):
                 self._serve(self._control.take_socket(), is_http)
             case News(rows):
+                self.turn.enter()  # the node may ask it to displace clients
                 self._tally.learn(rows, self.loop.time())
             case Configure():
                 self.certificates.poll(True)

@@ -1,0 +1,159 @@
+"""Shares the event loop and the log among the apps whose backends write over HTTP, so that a flood slows mainly itself.
+
+Requests are handled as they arrive while two resources last:
+
+- The turn's time. Each turn handles requests for API_TURN_S, so that turns stay short.
+- The *window*, which is the size of the writes that wait for the log. The log commits writes in order, so a backlog
+  there would delay every app. The backlog is kept here instead, where another app can overtake it.
+
+Further requests wait in their app's queue, and the app that has used the least time is served first. An app also waits
+while it has no room in the window (core/model/shares.py). HTTP/1.1 has one request at a time on each connection, so a
+connection's order is kept. A process that serves only one app does not use this module.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from itertools import groupby, islice
+from operator import attrgetter
+from time import perf_counter
+from typing import TYPE_CHECKING
+
+from riverbus import limits
+from riverbus.core.model.shares import Shares, room_of
+from riverbus.messages.pusher import BadRequest
+from riverbus.messages.refusals import Cause
+from riverbus.runtime.http_server import connection_of
+from riverbus.runtime.pusher.app_queues import AppQueues, Lane
+from riverbus.runtime.turn import Core
+
+if TYPE_CHECKING:
+    from riverbus.runtime.pusher.dispatch import Exchange
+
+# Requests are handled in slices, each of which shares one write. A slice ends at the first of these limits.
+_SLICE_REQUESTS = 16
+_SLICE_BYTES = 16 * limits.KIB  # of bodies. An event to 100 channels writes its body 100 times
+_SLICE_S = 0.001  # for waiting requests, judging by the time that the app's previous slice took
+_route_of = attrgetter("target.route")
+_pending_bytes = attrgetter("pending_bytes")
+_room_bytes = attrgetter("room_bytes")
+
+
+class RequestScheduler:
+    def __init__(self, loop: asyncio.AbstractEventLoop, core: Core) -> None:
+        self._loop = loop
+        self._core = core
+        self._waiting: AppQueues[Exchange, float] = AppQueues()  # with their times of arrival
+        self._written = Shares()  # the bytes that unanswered requests have submitted to the log
+        self._left_s = limits.API_TURN_S
+        self._is_scheduled = False
+
+    def submit(self, exchanges: Sequence[Exchange]) -> None:
+        """Handles authorized requests, now or when it is their app's turn."""
+        self._schedule()
+        at, window = 0, self._window_bytes()
+        while at < len(exchanges) and not self._waiting.count and self._left_s > 0 and self._written.total < window:
+            some = _first_slice(exchanges[at : at + _SLICE_REQUESTS])
+            self._handle(some)
+            at += len(some)
+        if at < len(exchanges):
+            for exchange in exchanges[at:]:
+                self._enqueue(exchange)
+            self._serve()
+
+    def release(self, exchange: Exchange) -> None:
+        """Frees the part of the window that a request has held until its response."""
+        self._written.add(exchange.app.id, -exchange.written_bytes)
+        exchange.written_bytes = 0
+        if self._waiting.count:
+            self._schedule()
+
+    def give_up(self, exchange: Exchange) -> None:
+        """Refuses a request that has waited until its deadline."""
+        self._waiting.remove(exchange.app.id, exchange)
+        _refuse(exchange)
+
+    def _window_bytes(self) -> int:
+        """Returns the window, which grows with the log's recent throughput (core/consensus/flow_control.py)."""
+        return max(limits.API_WINDOW_BYTES_MIN, int(sum(map(_room_bytes, self._core.routes)) * limits.API_WINDOW_PART))
+
+    def _enqueue(self, exchange: Exchange) -> None:
+        """Queues a request. The queue needs a limit, because a request stays in it if its client disconnects."""
+        waiting, app_id = self._waiting, exchange.app.id
+        if room_of(waiting.count_of(app_id), waiting.count, limits.API_REQUESTS_MAX, self._core.pusher.app_count) > 0:
+            waiting.add(app_id, exchange, self._loop.time())
+            exchange.is_queued = True
+        else:
+            _refuse(exchange)
+
+    def _schedule(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._loop.call_soon(self._go_on)
+
+    def _go_on(self) -> None:
+        """Serves the waiting requests, and renews the time for those that the next turn reads."""
+        self._is_scheduled = False
+        self._left_s = limits.API_TURN_S
+        if self._waiting.count:
+            self._serve()
+            self._left_s = limits.API_TURN_S
+
+    def _serve(self) -> None:
+        """Handles waiting requests until the time is used up, or until no app that waits has room in the window."""
+        waiting, written, window = self._waiting, self._written, self._window_bytes()
+        while self._left_s > 0 and (lane := waiting.least_served()) is not None:
+            held = written.held_by(lane.app_id)
+            if held and room_of(held, written.total, window, self._core.pusher.app_count) <= 0:
+                waiting.skip()  # `release` schedules the next attempt
+                continue
+            some = self._take_slice(lane)
+            took_s = sum([self._handle(list(of_route)) for _, of_route in groupby(some, _route_of)])
+            lane.used_s += took_s
+            lane.item_s = took_s / len(some) if some else lane.item_s
+        waiting.stop_skipping()
+        if self._left_s <= 0:
+            self._schedule()
+
+    def _take_slice(self, lane: Lane[Exchange, float]) -> list[Exchange]:
+        """Removes a slice from a lane. A request that has waited as long as a command may is refused instead."""
+        some, too_old = [], self._loop.time() - self._core.wait_s
+        count = 1 + int(_SLICE_S / lane.item_s) if lane.item_s else 1
+        for exchange in _first_slice(islice(lane, count)):
+            _, arrived_at = self._waiting.take(lane)
+            exchange.is_queued = False
+            if arrived_at < too_old:
+                _refuse(exchange)
+            else:
+                some.append(exchange)
+        return some
+
+    def _handle(self, exchanges: Sequence[Exchange]) -> float:
+        """Handles requests of one route, charges their writes to their apps, and returns the time that it took."""
+        began, routes = perf_counter(), self._core.routes
+        before = sum(map(_pending_bytes, routes))
+        exchanges[0].target.route.serve(exchanges)
+        size = (sum(map(_pending_bytes, routes)) - before) // len(exchanges)
+        for exchange in exchanges if size > 0 else ():
+            request = exchange.request
+            if not request.is_answered and not connection_of(request).is_held:  # a held request waits for news
+                exchange.written_bytes = size
+                self._written.add(exchange.app.id, size)
+        took_s = perf_counter() - began
+        self._left_s -= took_s
+        return took_s
+
+
+def _first_slice(exchanges: Iterable[Exchange]) -> list[Exchange]:
+    some, size = [], 0
+    for exchange in islice(exchanges, _SLICE_REQUESTS):
+        some.append(exchange)
+        if (size := size + exchange.request.body_bytes) >= _SLICE_BYTES:
+            break
+    return some
+
+
+def _refuse(exchange: Exchange) -> None:
+    exchange.is_queued = False
+    exchange.fail(BadRequest(Cause.NODE_BUSY()))
