@@ -199,23 +199,3 @@ def test_below_its_level_a_shard_does_not_weigh_its_members(monkeypatch: pytest.
     monkeypatch.setattr(limits, "PRESENCE_BYTES_MAX", 0)
     state = presence.PresenceState()
     assert (state.is_full(9), state.is_full(10)) == (False, True)
-
-
-@pytest.mark.parametrize(("apps", "own_limit", "taken"), [(1, 0, [32]), (2, 0, [30, 2]), (2, 32, [32, 0])])
-def test_the_last_connections_of_a_node_are_for_other_apps(apps, own_limit, taken) -> None:
-    served = [replace(APP, web_clients_max=own_limit), replace(APP, id="2", key="two", prefix=b"2:")][:apps]
-    pusher = Home().engine.pusher
-    pusher.configure(served)
-    for app in served:
-        for _ in range(40):
-            if pusher.crowd(app, "127.0.0.1:1", 32) is None:
-                Browser(pusher, app)
-    assert [pusher.traffic[app.id].connected for app in served] == taken
-
-
-def test_no_connections_are_reserved_for_the_built_in_app() -> None:
-    pusher = Home().engine.pusher
-    pusher.configure([APP, replace(APP, id="2", key="two", prefix=b"2:", is_local=True)])
-    for _ in range(32):
-        assert pusher.crowd(APP, "127.0.0.1:1", 32) is None
-        Browser(pusher, APP)

@@ -51,7 +51,8 @@ GET = ("GET", "HEAD")
 POST = ("POST",)
 HEALTH_CHECK = (*GET, "OPTIONS")  # for health checks: HAProxy uses OPTIONS by default
 PREFIX_SEGMENTS_MAX = 8  # each costs an attempt with every route
-_PATHS_CACHED = 32  # backends repeat a few paths
+_PATHS_CACHED = 4 * limits.APPS_MAX  # each app's backend repeats a few paths
+CACHED_PATH_LENGTH_MAX = 128  # so that those paths take a few megabytes at most
 _SMALL_BODY_BYTES = limits.API_BODIES_BYTES_MAX // limits.API_REQUESTS_MAX  # such bodies can't fill their budget
 _OF_AN_APP = re.compile("/(?:apps?|sse)/[^/]")  # a wrong path of these must not pass for a prefix
 _DROPS = {401: API_UNSIGNED, 413: EVENT_LARGE, 429: EVENTS_FAST}
@@ -114,7 +115,7 @@ class Router:
     def __init__(self, routes: Sequence[Route], missing: Route) -> None:
         """Compiles the routes' paths. `missing` is the route of all other paths."""
         self._missing = missing
-        self.find = lru_cache(_PATHS_CACHED)(self._find)
+        self.find_short = lru_cache(_PATHS_CACHED)(self.find)
         self._patterns = [(compile_path(route.path)[0], route) for route in routes if route.path != "/"]
         self._root = next(route for route in routes if route.path == "/")
 
@@ -125,7 +126,7 @@ class Router:
                 return route, found.groupdict()
         return None
 
-    def _find(self, escaped: str) -> Target:
+    def find(self, escaped: str) -> Target:
         prefix, route, params = self._split(path := unquote(escaped))
         spellings = dict.fromkeys((path.removeprefix(prefix), path, escaped.removeprefix(prefix), escaped))
         return Target(route, path, prefix, params, tuple(spellings))

@@ -308,7 +308,8 @@ class PusherServer:
             return Target(_constant(preflight(request, METHODS) if FOLDER in request.path else preflight(request)))
         if FOLDER in request.path and (of_stream := self._streams.find(request)) is not None:
             return of_stream
-        target = self._router.find(request.path)
+        path = request.path
+        target = (self._router.find_short if len(path) <= dispatch.CACHED_PATH_LENGTH_MAX else self._router.find)(path)
         if request.method in target.route.methods:
             return target
         return replace(target, route=self._explaining(request, target.path, target.route))
