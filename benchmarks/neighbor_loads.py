@@ -177,12 +177,20 @@ async def quiet_app(clients: Clients, seconds: float) -> Experience:
 # --- floods. Each prints a line when its load begins ------------------------------------------------------------------
 
 
-async def _requests(connections: int, channels: int, size: int, clients: Clients, subscribers: int = 0) -> None:
+async def _requests(connections: int, channels: int, size: int, clients: Clients) -> None:
     names = [f"flood-{number}" for number in range(channels)]
-    await asyncio.gather(*[clients.subscribe(LOUD, names[0]) for _ in range(subscribers)])
     links = await clients.connect_many(connections)
     print("flooding", flush=True)
     await clients.post_all(cycle([request(LOUD, names, "x" * size)]), links, FLOOD_SECONDS_MAX)
+
+
+async def _fan_out(connections: int, subscribers: int, clients: Clients) -> None:
+    """Alternates between two channels, because the node delivers consecutive events of one channel together."""
+    names = ["flood-0", "flood-1"]
+    await asyncio.gather(*[clients.subscribe(LOUD, names[number % 2]) for number in range(subscribers)])
+    links = await clients.connect_many(connections)
+    print("flooding", flush=True)
+    await clients.post_all(cycle([request(LOUD, [name], "x" * 1000) for name in names]), links, FLOOD_SECONDS_MAX)
 
 
 async def _client_events(connections: int, room: int, clients: Clients) -> None:
@@ -220,9 +228,7 @@ FLOODS = {
     "http": Flood("2,000 connections post small events", partial(_requests, 2000, 1, 100)),
     "channels": Flood("500 connections post events to 100 channels each", partial(_requests, 500, 100, 100)),
     "client-events": Flood("2,000 WebSockets send client events in rooms of 10", partial(_client_events, 2000, 10)),
-    "fan-out": Flood(
-        "50 connections post events to 4,000 WebSockets", partial(_requests, 50, 1, 1000, subscribers=4000)
-    ),
+    "fan-out": Flood("500 connections post events to 4,000 WebSockets", partial(_fan_out, 500, 4000)),
     "large": Flood("500 connections post events of 10 KiB to 10 channels each", partial(_requests, 500, 10, _LARGE)),
     "trigger": Flood("2,000 tasks send events of 1 kB with `App.trigger`", partial(_triggers, 2000, 1000)),
 }

@@ -417,11 +417,13 @@ def test_a_long_queue_is_read_and_handed_over_in_steps_and_keeps_its_order(node:
     assert not waiting(node)
 
 
-def test_the_rate_of_hooks_has_a_reserve_for_other_apps(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_app_gets_its_share_of_the_rate_of_hooks(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "HOOKS_SEEN_PER_SECOND", 10)
-    add = edge_of(node, APP).client_webhook_events.add
-    hooks = Hook("client_event", b"1:room"), Hook("client_event", b"2:room")
-    assert [sum(add(hook, lambda _: None) for _ in range(20)) for hook in hooks] == [10, 2]
+    pusher = edge_of(node, APP)
+    pusher.configure([msgspec.structs.replace(APP, id=it, key=it, prefix=f"prod:{it}:".encode()) for it in "ab"])
+    add = pusher.client_webhook_events.add
+    hooks = Hook("client_event", b"prod:a:room"), Hook("client_event", b"prod:b:room")
+    assert [sum(add(hook, lambda _: None) for _ in range(20)) for hook in hooks] == [10, 5]
 
 
 def queue(node: FakeNode, *rooms: int) -> None:

@@ -162,6 +162,7 @@ def test_held_messages_are_bounded_and_go_with_their_connection(site, monkeypatc
 
 def test_the_held_messages_of_one_app_leave_room_for_another(site, monkeypatch) -> None:
     join = Join(OWN, NEW.token(site.now_s))
+    monkeypatch.setattr(site.core.pusher, "app_count", 2)
     site.page(*[join] * 10)
     monkeypatch.setattr(limits, "JWKS_HELD_BYTES_MAX", site.core.pusher.token_waits.held_bytes)
     assert site.page(join).told[-1] == 4100

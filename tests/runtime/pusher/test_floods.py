@@ -100,6 +100,17 @@ async def test_a_floods_backlog_waits_outside_the_log_and_all_of_it_is_published
 
 
 @pytest.mark.virtual_time
+async def test_the_subscribers_of_an_event_count_toward_the_window(monkeypatch):
+    monkeypatch.setattr(limits, "API_DELIVERY_BYTES", 3 * limits.WRITE_BYTES)
+    async with serving(LOUD, QUIET) as front, front.page("news", path="/app/loud"):
+        node = Flooded(front, monkeypatch)
+        links = [await node.post(LOUD) for _ in range(3)]
+        assert node.handled == ["loud"]
+        node.resume()
+        assert [await status_of(link) for link in links] == [200] * 3
+
+
+@pytest.mark.virtual_time
 async def test_only_the_flood_is_refused_when_its_queue_is_full_or_too_slow(monkeypatch):
     async with serving(LOUD, QUIET) as front:
         node = Flooded(front, monkeypatch)

@@ -1,4 +1,4 @@
-"""No app or user can use up the memory, the disk, the connections or the waiting renewals that the others need."""
+"""No user can use up the memory, the disk, the connections or the waiting renewals that the others need."""
 
 import asyncio
 import time
@@ -186,7 +186,7 @@ async def test_neither_refused_writes_nor_those_of_a_replaced_stream_count():
 
 
 @in_virtual_time
-@pytest.mark.parametrize(("user", "share"), [("ann", 18), ("", 19), (None, 19)])
+@pytest.mark.parametrize(("user", "share"), [("ann", 18), ("", 20), (None, 20)])
 async def test_live_readers_leave_connections_to_the_others(monkeypatch, user, share):
     monkeypatch.setattr(limits, "SHARE_SLOTS_MIN", 2)
     async with small_node(APP, OTHER, web_clients_max=20) as front:
@@ -195,6 +195,7 @@ async def test_live_readers_leave_connections_to_the_others(monkeypatch, user, s
             async with AsyncExitStack() as stack:
                 assert [await greedy.follow(stack) for _ in range(share + 1)] == [200] * share + [429]
                 assert await Caller(front.client, OTHER, "ann").follow(stack) == 200
+                assert front.server.pusher.connections_of(APP.id) == min(share, 19)
             await advance(1)
 
 

@@ -207,6 +207,16 @@ class BaseRoute(ABC):
         """True if the queue starts with a long transaction that is not fully encoded. `next_batch` encodes one part."""
         return bool(self._queue) and self.why == FOR_ROUND and split_transactions.has_parts_left(self._queue[0])
 
+    def queued_since(self, pending_bytes: int) -> list[Command]:
+        """Returns the commands that were submitted since `pending_bytes` had this value, earlier in the same turn."""
+        commands: list[Command] = []
+        for write in reversed(self._queue):
+            if pending_bytes >= self.pending_bytes:
+                break
+            pending_bytes += write.charge_bytes
+            commands += write.commands
+        return commands
+
     def send_again(self) -> None:
         """Queues all batches in flight for resending, because a link may have lost them."""
         self._again = deque(self._flying)

@@ -6,6 +6,8 @@ Requests are handled as they arrive while two resources last:
 - The *window*, which is the size of the writes that wait for the log. The log commits writes in order, so a backlog
   there would delay every app. The backlog is kept here instead, where another app can overtake it.
 
+An event is also charged to both for each of its subscribers, because its fan-out can cost far more than its request.
+
 Further requests wait in their app's queue, and the app that has used the least time is served first. An app also waits
 while it has no room in the window (core/model/shares.py). HTTP/1.1 has one request at a time on each connection, so a
 connection's order is kept. A process that serves only one app does not use this module.
@@ -21,7 +23,9 @@ from time import perf_counter
 from typing import TYPE_CHECKING
 
 from riverbus import limits
+from riverbus.commands import Publish, PublishOnce
 from riverbus.core.model.shares import Shares, room_of
+from riverbus.messages import PUBLISH
 from riverbus.messages.pusher import BadRequest
 from riverbus.messages.refusals import Cause
 from riverbus.runtime.http_server import connection_of
@@ -35,6 +39,7 @@ if TYPE_CHECKING:
 _SLICE_REQUESTS = 16
 _SLICE_BYTES = 16 * limits.KIB  # of bodies. An event to 100 channels writes its body 100 times
 _SLICE_S = 0.001  # for waiting requests, judging by the time that the app's previous slice took
+_EVENTS = Publish, PublishOnce
 _route_of = attrgetter("target.route")
 _pending_bytes = attrgetter("pending_bytes")
 _room_bytes = attrgetter("room_bytes")
@@ -132,17 +137,27 @@ class RequestScheduler:
     def _handle(self, exchanges: Sequence[Exchange]) -> float:
         """Handles requests of one route, charges their writes to their apps, and returns the time that it took."""
         began, routes = perf_counter(), self._core.routes
-        before = sum(map(_pending_bytes, routes))
+        before = list(map(_pending_bytes, routes))
         exchanges[0].target.route.serve(exchanges)
-        size = (sum(map(_pending_bytes, routes)) - before) // len(exchanges)
+        deliveries = self._deliveries_since(before) if self._core.registry.fanout.has_receivers else 0
+        size = sum(map(_pending_bytes, routes)) - sum(before) + deliveries * limits.API_DELIVERY_BYTES
+        size //= len(exchanges)
         for exchange in exchanges if size > 0 else ():
             request = exchange.request
             if not request.is_answered and not connection_of(request).is_held:  # a held request waits for news
                 exchange.written_bytes = size
                 self._written.add(exchange.app.id, size)
-        took_s = perf_counter() - began
+        took_s = perf_counter() - began + deliveries * limits.API_DELIVERY_S
         self._left_s -= took_s
         return took_s
+
+    def _deliveries_since(self, pending_bytes: Sequence[int]) -> int:
+        """Returns the number of subscribers, in the whole cluster, of the writes that have just been submitted."""
+        receivers, count = self._core.registry.fanout.receivers, 0
+        for route, before in zip(self._core.routes, pending_bytes, strict=True):
+            if route.pending_bytes > before:
+                count += sum([receivers(it[0], PUBLISH) for it in route.queued_since(before) if type(it) in _EVENTS])
+        return count
 
 
 def _first_slice(exchanges: Iterable[Exchange]) -> list[Exchange]:
