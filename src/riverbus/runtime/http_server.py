@@ -229,11 +229,11 @@ class Connection(HttpConnection):
         self.transport.abort()
 
     def charge_to(self, app_id: str) -> None:
-        """Counts the connection for an app that has authorized a request on it.
+        """Counts the connection for the first app that has authorized a request on it.
 
-        It stays with the first such app, because a proxy or a backend may alternate between apps on one connection.
+        It stays with that app, because a proxy or a backend may alternate between apps on one connection.
         """
-        if not self.app_id and self in self.server.connections:
+        if self in self.server.connections:
             self.app_id = app_id
             self.server.evictable.enter(self, self._host, app_id)
 

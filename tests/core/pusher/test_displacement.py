@@ -14,7 +14,9 @@ from tests.core.gateway.rig import Home
 from tests.core.pusher.browser import APP, Browser
 
 MOST = 12
-LOUD, QUIET, THIRD = (replace(APP, id=name, key=name, prefix=f"{name}:".encode()) for name in ("loud", "quiet", "third"))
+LOUD, QUIET, THIRD = (
+    replace(APP, id=name, key=name, prefix=f"{name}:".encode()) for name in ("loud", "quiet", "third")
+)
 
 
 def home_of(*apps):

@@ -5,12 +5,13 @@ from functools import partial
 
 import pytest
 from msgspec.structs import replace
+from websockets.exceptions import InvalidMessage
 
 from riverbus import limits
 from riverbus.runtime.config.apps import BUILT_IN
 from riverbus.runtime.pusher import server as server_module
-from tests.kit.waiting import until
 from tests.kit.virtual_time import advance
+from tests.kit.waiting import until
 from tests.malformed.edge_world import Transport
 from tests.runtime.pusher.edges import serving
 from tests.runtime.pusher.serving import Backend
@@ -136,12 +137,32 @@ async def test_a_flood_of_http_connections_from_the_same_address_evicts_its_own(
 
 
 async def test_without_file_descriptors_only_a_smaller_app_gets_a_connection(monkeypatch):
-    async with serving(LOUD, QUIET) as front, front.page("a", path="/app/loud") as older:
-        async with front.page("a", path="/app/loud") as newer:
-            monkeypatch.setattr(server_module, "are_short", lambda: True)
-            async with front.page("a", path="/app/quiet"):
-                await newer.wait_closed()
-                assert (newer.close_code, older.close_code) == (4100, None)
-                with pytest.raises(Exception, match=r"valid HTTP response|reset"):
-                    async with front.page(path="/app/loud"):
-                        pass
+    async with (
+        serving(LOUD, QUIET) as front,
+        front.page("a", path="/app/loud") as older,
+        front.page("a", path="/app/loud") as newer,
+    ):
+        monkeypatch.setattr(server_module, "are_short", lambda: True)
+        async with front.page("a", path="/app/quiet"):
+            await newer.wait_closed()
+            assert (newer.close_code, older.close_code) == (4100, None)
+            with pytest.raises(InvalidMessage):
+                async with front.page(path="/app/loud"):
+                    pass
+
+
+@pytest.mark.virtual_time
+async def test_many_small_apps_that_have_waited_share_a_write(monkeypatch):
+    apps = [replace(QUIET, id=name, key=name, prefix=f"{name}:".encode()) for name in "abc"]
+    async with serving(*apps) as front:
+        node, scheduler, writes = Flooded(front, monkeypatch), front.server.requests, []
+        node.stopped = False
+        with monkeypatch.context() as busy:
+            busy.setattr(limits, "API_TURN_S", 0)
+            busy.setattr(scheduler, "_schedule", lambda: None)
+            links = [await node.post(app) for app in apps]
+        submit = front.node.engine.submit
+        monkeypatch.setattr(front.node.engine, "submit", lambda write: (writes.append(write), submit(write)))
+        scheduler._schedule()
+        assert [await status_of(link) for link in links] == [200] * 3
+        assert [command.channel for command in writes[0].commands] == [b"a:news", b"b:news", b"c:news"]

@@ -210,7 +210,7 @@ class Exchange(msgspec.Struct, eq=False):
     wait_s: float = 0.0  # the wait of commands that its deadline allows for
     counted_bytes: int = 0  # in `Port.bodies`
     is_queued: bool = False  # it waits in `Port.requests`
-    written_bytes: int = 0  # what it holds of the window there
+    is_charged: bool = False  # it holds a part of the window there
     lacks_file: bool = False  # file descriptors are short, so it needs the place of another app's client
 
     def is_waiting(self) -> bool:
@@ -419,7 +419,7 @@ def respond(exchanges: Sequence[Exchange], outcomes: Sequence[Response]) -> None
         request, status = exchange.request, response.status
         if exchange.counted_bytes:
             _count_body(exchange, 0)
-        if exchange.written_bytes:
+        if exchange.is_charged:
             port.requests.release(exchange)
         if exchange.target.route.is_counted and not request.is_answered:
             counters.api_answers[f"{status}"] += 1
@@ -468,8 +468,8 @@ def _admit(port: Port, route: Route, exchanges: Sequence[Exchange]) -> list[Exch
         try:
             if is_new and route.authorize is not None:
                 route.authorize(exchange)
-                if is_shared and exchange.app:
-                    connection_of(request).charge_to(exchange.app.id)
+                if is_shared and exchange.app and not (connection := connection_of(request)).app_id:
+                    connection.charge_to(exchange.app.id)
             exchange.is_authorized = True
             if route.body_max:
                 if is_new and not request.is_complete:
