@@ -102,7 +102,7 @@ async def test_a_floods_backlog_waits_outside_the_log_and_all_of_it_is_published
 
 @pytest.mark.virtual_time
 async def test_the_subscribers_of_an_event_count_toward_the_window(monkeypatch):
-    monkeypatch.setattr(limits, "API_DELIVERY_BYTES", 3 * limits.WRITE_BYTES)
+    monkeypatch.setattr(limits, "API_DELIVERY_BYTES", 3 * limits.WRITE_BYTES * limits.API_ALONE_STRETCH)
     async with serving(LOUD, QUIET) as front, front.page("news", path="/app/loud"):
         node = Flooded(front, monkeypatch)
         links = [await node.post(LOUD) for _ in range(3)]

@@ -12,8 +12,8 @@ Further requests wait in their app's queue, and the app that has used the least 
 while it has no room in the window (core/model/shares.py). HTTP/1.1 has one request at a time on each connection, so a
 connection's order is kept.
 
-Short turns cost throughput, so the time and the slices are larger while one app is *alone*: no other app has clients
-here or has written recently. A process that serves only one app does not use this module.
+Short turns cost throughput, so these limits are looser while one app is *alone*: no other app has clients here or has
+written recently. A process that serves only one app does not use this module.
 """
 
 from __future__ import annotations
@@ -183,7 +183,7 @@ class RequestScheduler:
         before = list(map(_pending_bytes, routes))
         exchanges[0].target.route.serve(exchanges)
         deliveries = self._deliveries_since(before) if self._core.registry.fanout.has_receivers else 0
-        size = sum(map(_pending_bytes, routes)) - sum(before) + deliveries * limits.API_DELIVERY_BYTES
+        size = sum(map(_pending_bytes, routes)) - sum(before) + deliveries * limits.API_DELIVERY_BYTES // self._stretch
         if size > 0:
             self._charge(exchanges, size)
         took_s = perf_counter() - began + deliveries * limits.API_DELIVERY_S
