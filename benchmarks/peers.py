@@ -406,7 +406,7 @@ def riverbus_node(
         base, log, ca = free_ports(4), directory / "log", None
         if is_secured:
             ca, certificate, key = issue_certificate(directory)
-            config += f'\n[tls]\ncert = "{certificate}"\nkey = "{key}"\n'
+            config += "".join(f'\n[{it}]\ncert = "{certificate}"\nkey = "{key}"\n' for it in ("tls", "http.tls"))
             config += f'[[user]]\nname = "{USER}"\npassword = "{PASSWORD}"\nrules = "{RIGHTS}"\n'
         arguments = ["serve", "--data", str(directory / "data"), *_configured(directory, config)]
         arguments += ["--workers", str(workers)] if workers else []
