@@ -733,6 +733,7 @@ HISTORY_PAGE_EVENTS = 100  # in a page of history for a backend, unless it gives
 HISTORY_PAGE_EVENTS_MAX = 1000  # a page is read and encoded in one step: some milliseconds
 HISTORY_PAGE_BYTES = 512 * KIB  # of its messages as stored: 50 events of the default maximum size fit
 WEB_TURN_S = 0.004  # a turn works so long on web clients' input; the rest waits, so that others are heard
+WEB_EVENTS_IN_FLIGHT = 512  # client events that a gateway's home has not answered, a KiB counts as one; then apps wait
 WEB_TURN_SHARE = 0.5  # in long turns, connected clients may take this part of the time that all other work has taken
 WEB_TURN_STRETCH_MAX = 8  # but at most so many times WEB_TURN_S: a stall must not cause another
 WEB_NEWCOMER_WAIT_S = 45  # a new web client waits so long at a busy process: a refusal wastes its TLS handshake

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec import Raw
 from msgspec.structs import replace
 
 from riverbus import limits
@@ -10,6 +11,7 @@ from riverbus.commands import Publish
 from riverbus.core.model.counters import WEB_FULL
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher.shared_limits import Pool
+from riverbus.messages.pusher import ClientEvent
 from tests.core.gateway.rig import Home
 from tests.core.pusher.browser import APP, Browser
 
@@ -102,3 +104,16 @@ def test_a_small_apps_subscriber_is_written_before_most_of_a_large_audience(monk
     home.settle()
     assert written == [browser.output for browser in (browsers[0], browsers[-1], *browsers[1:-1])]
     assert [browser.take() for browser in browsers] == [[("said", "1")]] * 21
+
+
+def test_a_client_event_is_in_flight_until_the_gateways_home_answers():
+    app = replace(LOUD, has_client_events=True)
+    home = home_of(app, QUIET)
+    pusher = home.add_gateway().pusher
+    browser = Browser(pusher, app)
+    browser.subscribe("private-room")
+    home.settle()
+    browser.session.handle([ClientEvent("client-moved", "private-room", Raw(b"1"))])
+    assert pusher.events_in_flight.held_by("loud") == 1
+    home.settle()
+    assert pusher.events_in_flight.total == 0

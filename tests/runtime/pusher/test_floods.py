@@ -33,6 +33,19 @@ def test_the_input_of_a_quiet_app_overtakes_a_flood_and_keeps_its_order(process)
     assert process.turn() == ["a", "loud", "b", "loud"]
 
 
+def test_only_the_app_with_too_many_events_in_flight_waits_and_the_loop_can_rest(process):  # noqa: F811
+    scheduler, later = process.scheduler, []
+    process.call_later = lambda _, act: later.append(act)
+    scheduler._app_count = lambda: 2
+    scheduler._in_flight.add("loud", limits.WEB_EVENTS_IN_FLIGHT)
+    for app_id in ("loud", "quiet"):
+        scheduler.submit(Transport(), partial(process.work, app_id), app_id)
+    assert (process.turn(), process.due) == (["quiet"], [])
+    scheduler._in_flight.add("loud", -1)
+    process.due += later
+    assert process.turn() == ["loud"]
+
+
 def test_apps_share_the_time_and_not_the_number_of_pieces(process):  # noqa: F811
     def work_long():
         process.work("long"), process.work("long"), process.work("long")

@@ -56,7 +56,7 @@ def pass_on(
     if session.pusher.debug.watches:
         session.pusher.debug.note(session, EVENT, "client_event", said.channel, payload, bytes=len(payload))
     done = partial(_count, session, session.backend.time())
-    publish = partial(submit_one, session.backend, None, Publish(channel, Kind.PUBLISH, [payload]), done, ack=NONE)
+    publish = partial(_publish, session, channel, payload, done)
     if not wants(session.app, "client_event", channel):
         publish()
         return
@@ -76,6 +76,20 @@ def pass_on(
     if not client_webhook_events.add(Hook("client_event", channel, msgspec.json.encode(about)), on_logged):
         session.counters.drop(CLIENT_EVENTS_FAST, session.label)
         _refuse(session, said, Cause.WEBHOOKS_BUSY())
+
+
+def _publish(session: WebSession, channel: bytes, payload: bytes, done: Callable[[Result], None]) -> None:
+    """Submits an event. With several apps, it counts as in flight meanwhile (runtime/pusher/input_scheduler.py)."""
+    if session.pusher.app_count > 1:
+        weight = 1 + len(payload) // limits.KIB
+        session.pusher.events_in_flight.add(session.app.id, weight)
+        done = partial(_land, session, weight, done)
+    submit_one(session.backend, None, Publish(channel, Kind.PUBLISH, [payload]), done, ack=NONE)
+
+
+def _land(session: WebSession, weight: int, done: Callable[[Result], None], result: Result) -> None:
+    session.pusher.events_in_flight.add(session.app.id, -weight)
+    done(result)
 
 
 def _count(session: WebSession, began: float, result: Result) -> None:

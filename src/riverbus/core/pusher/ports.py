@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeAlias
 
 from msgspec import Struct
 
+from riverbus.core.model.shares import Shares
 from riverbus.core.ports.interfaces import ReplyEncoder
 from riverbus.core.ports.writes import submit_one
 from riverbus.messages import BusError, MessageId
@@ -104,6 +105,7 @@ class WebSessions(Protocol):
     registry: Registry
     by_id: dict[str, App]
     app_count: int
+    events_in_flight: Shares
     debug: DebugLog
     handlers: Handlers
     holders: AccessHolders

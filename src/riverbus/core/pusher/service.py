@@ -35,6 +35,7 @@ from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.model.counters import ACCESS_UNCONFIRMED, NODE_UNFIT, WEB_FULL, WEB_TOO_FAST
 from riverbus.core.model.glob import literal
 from riverbus.core.model.presence import MemberChange
+from riverbus.core.model.shares import Shares
 from riverbus.core.ports.interfaces import Done, Output
 from riverbus.core.pusher import client_events, debug_log, displacement, grants, search, subscribing, withdrawals
 from riverbus.core.pusher.client_events import ClientWebhookEvents
@@ -137,6 +138,7 @@ class PusherService:
         self._origin = origin
         self._opened = 0
         self._lanes = defaultdict[str, int](count(1).__next__)  # by app id. Lane 0 is for Redis clients
+        self.events_in_flight = Shares()  # client events that have no outcome yet, by app id
         self.tally = Tally()
         self.tally.spenders[DISPLACED] = partial(displacement.displace_here, self)
         self.event_rates = Rates(self.tally, EVENTS)  # of events and writes of streams, by the app's id

@@ -10,6 +10,9 @@ that waits, in this order:
 Each step serves the app that has used the least time first (app_queues.py), and an app's clients in order of arrival.
 A newcomer that still waits after WEB_NEWCOMER_WAIT_S is turned away.
 
+A gateway passes client events to its upstream node in order. So that no backlog forms there, an app's input also waits
+while the app has used up its share of WEB_EVENTS_IN_FLIGHT.
+
 Publishing can make the turns of a busy process long. The time for step 1 grows with them, because with a fixed
 time, connected clients would get an ever smaller share.
 """
@@ -22,10 +25,12 @@ from time import perf_counter
 from typing import Protocol
 
 from riverbus import limits
+from riverbus.core.model.shares import Shares, room_of
 from riverbus.core.model.tenants import OUTSIDE
 from riverbus.runtime.pusher.app_queues import AppQueues
 
 Act = Callable[[], bool | None]  # True: it has more to do, and is called again
+_HELD_S = 0.001  # between two attempts while all waiting apps have too many events in flight
 
 
 class Newcomer(Protocol):
@@ -37,8 +42,12 @@ class Newcomer(Protocol):
 
 
 class InputScheduler:
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, in_flight: Shares | None = None, app_count: Callable[[], int] = lambda: 1
+    ) -> None:
         self._loop = loop
+        self._in_flight = Shares() if in_flight is None else in_flight
+        self._app_count = app_count
         self._queue: AppQueues[asyncio.Transport, list[Act]] = AppQueues()  # what each connection waits for
         self._newcomers: AppQueues[Newcomer, float] = AppQueues()  # with their times of arrival
         self._left_s = limits.WEB_TURN_S  # for input that is handled as it arrives
@@ -50,7 +59,7 @@ class InputScheduler:
         if not self._is_scheduled:
             self._is_scheduled = True
             self._loop.call_soon(self._go_on)
-        if not self._queue.count and self._left_s > 0:
+        if not self._queue.count and self._left_s > 0 and self._in_flight.total < limits.WEB_EVENTS_IN_FLIGHT:
             began = perf_counter()
             has_more = act()
             self._left_s -= perf_counter() - began
@@ -92,17 +101,22 @@ class InputScheduler:
         self._left_s = limits.WEB_TURN_S
         began = perf_counter()
         until = began + limits.WEB_TURN_S
+        is_held = False
         try:
             if self._queue.count:
-                self._serve_round(began + self._first_round_s(began))
+                is_held = self._serve_round(began + self._first_round_s(began))
             if self._newcomers.count:
                 self._admit_newcomers(until)
                 self._turn_away_overdue()
-            while self._queue.count and perf_counter() < until:
-                self._serve_round(until)
+            while self._queue.count and not is_held and perf_counter() < until:
+                is_held = self._serve_round(until)
         finally:
+            self._queue.stop_skipping()
             self._paused_at = None
-            if self._queue.count or self._newcomers.count:
+            if is_held and self._queue.count and not self._newcomers.count and not self._is_scheduled:
+                self._is_scheduled = True
+                self._loop.call_later(_HELD_S, self._go_on)
+            elif self._queue.count or self._newcomers.count:
                 self._paused_at = perf_counter()
                 self._schedule()
 
@@ -112,12 +126,18 @@ class InputScheduler:
         share_s = max(limits.WEB_TURN_S, others_s * limits.WEB_TURN_SHARE)
         return min(share_s, limits.WEB_TURN_S * limits.WEB_TURN_STRETCH_MAX)
 
-    def _serve_round(self, until: float) -> None:
-        """Serves as many pieces as there are waiting connections, or as the time allows, and at least one."""
+    def _serve_round(self, until: float) -> bool:
+        """Serves as many pieces as there are waiting connections, or as the time allows, and at least one.
+
+        Returns True if no app is left that may be served.
+        """
         queue, now = self._queue, perf_counter()
         for _ in range(queue.count):
             if (lane := queue.least_served()) is None:
-                break
+                return True
+            if self._in_flight.total >= limits.WEB_EVENTS_IN_FLIGHT and not self._has_room(lane.app_id):
+                queue.skip()
+                continue
             transport, acts = queue.take(lane)
             act = acts.pop(0)
             if acts:
@@ -132,6 +152,11 @@ class InputScheduler:
             lane.used_s += now - began
             if now >= until:
                 break
+        return False
+
+    def _has_room(self, app_id: str) -> bool:
+        held, total = self._in_flight.held_by(app_id), self._in_flight.total
+        return room_of(held, total, limits.WEB_EVENTS_IN_FLIGHT, self._app_count()) > 0
 
     def _admit_newcomers(self, until: float) -> None:
         """Admits as many newcomers as the time allows, and at least one."""

@@ -110,7 +110,7 @@ class PusherServer:
         self.turn = turn
         self.pusher = core.pusher
         self.loop = asyncio.get_running_loop()
-        self.scheduler = InputScheduler(self.loop)
+        self.scheduler = InputScheduler(self.loop, self.pusher.events_in_flight, lambda: self.pusher.app_count)
         self.requests = RequestScheduler(self.loop, core)
         self.bodies = Shares()
         self.oversized = OversizedStarts()
