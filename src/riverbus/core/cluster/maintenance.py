@@ -53,7 +53,7 @@ from riverbus.core.model.counters import (
 )
 from riverbus.core.model.levels import APART_BY_DEFAULT
 from riverbus.core.model.request_budget import RequestBudget
-from riverbus.core.model.rules import RULES_SHARD, commanded_to_bytes
+from riverbus.core.model.rules import RULES_SHARD, Rules, commanded_to_bytes
 from riverbus.core.ports.interfaces import Links
 from riverbus.core.storage.history.maintenance import HistoryMaintenance
 from riverbus.core.storage.history.repair import Repair, damage_of
@@ -104,6 +104,9 @@ class Maintenance:
         self._departed = DeadProcessCleanup(self._timers)
         self._lapses = defaultdict[int, LeaseExpiry](LeaseExpiry)  # by shard
         self._rules_proposed: dict[int, int] = {}  # by shard: the term in which this leader proposed its rules
+        # By shard: its rules and the agreed ones when they last matched. Unchanged objects compare at once, which saves
+        # comparing the rules of all apps in each tick.
+        self._equal_rules: dict[int, tuple[Rules, Rules]] = {}
         self._evicted: dict[int, dict[str, int]] = {}  # by shard and reason, as last counted
         self._clock_entry_at: dict[int, float] = {}  # by shard
         self._resting: dict[int, int] = {}  # by shard: an applied index at which nothing expires in this period
@@ -195,7 +198,11 @@ class Maintenance:
     def _maybe_propose_rules(self, shard: Shard) -> None:
         replica = shard.replica
         rules = self.retention.rules_for(shard)
-        if rules is not None and not replica.machine.rules.is_configured_as(rules):
+        if rules is None or self._equal_rules.get(shard.number) == (replica.machine.rules, rules):
+            return
+        if replica.machine.rules.is_configured_as(rules):
+            self._equal_rules[shard.number] = replica.machine.rules, rules
+        else:
             shard.propose(rules)
 
     def _maybe_raise_level(self, shard: Shard) -> None:

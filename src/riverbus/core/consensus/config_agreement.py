@@ -79,6 +79,7 @@ class ConfigAgreement:
         self._present: set[int] = set()  # they have said it since they have a link
         self.rules: Rules | None = None
         self.apps: tuple[Tenant, ...] | None = None  # the configured apps of most voters
+        self.is_budget_fitted = False  # the memory budget follows the nodes' capacities, and not the one in `rules`
         self._own_apps: tuple[Tenant, ...] = ()
         self._most_stated = b""
         self._is_omission = False
@@ -101,9 +102,7 @@ class ConfigAgreement:
         is_majority_heard = 2 * len(self._voters_statements) > len(self._settings.members.voters)
         return self.rules or (None if is_majority_heard else self.own_rules)
 
-    @property
-    def is_budget_fitted(self) -> bool:
-        """True if the agreed memory budget follows the nodes' capacities. Then the one in `rules` does not count."""
+    def _follows_capacities(self) -> bool:
         own = self._capacity
         if own is not None and own.is_followed and self.rules == self.own_rules:
             return True
@@ -302,6 +301,7 @@ class ConfigAgreement:
         self._is_omission = self._most_omit_rules() and self._is_restored()
         if self._is_omission:
             self.rules = None
+        self.is_budget_fitted = self._follows_capacities()
 
     def _rules_in(self, statement: Statement) -> bytes:
         """Returns the encoded rules that a statement requests at the format version in force."""

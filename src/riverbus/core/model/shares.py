@@ -51,21 +51,6 @@ def fair_level(users: Sequence[tuple[int, int]], room: int) -> int:
     return bisect_right(range(room + 1), room, key=lambda level: sum(max(k, min(u, level)) for u, k in users)) - 1
 
 
-def is_within_share(held: float, free: int, multiple: float) -> bool:
-    """True if a tenant that holds so much may take more."""
-    return held < multiple * free
-
-
-def owner_of(name: bytes) -> str:
-    """Returns what stands for the app of a channel or web client in replicated state: its prefix, up to a colon.
-
-    That is the app's id, unless a configuration file gives it another prefix.
-    """
-    head, colon, _ = name.partition(b":")
-    is_prefix = colon and b"#" not in head  # else the colon is part of a user's id
-    return head.decode("latin-1") if is_prefix else ""
-
-
 class Shares:
     """Counts how much each tenant holds of one resource."""
 
@@ -88,13 +73,6 @@ class Shares:
         for tenant, size in rows:
             counted.add(tenant, size)
         return counted._held == self._held
-
-    def has_room(self, tenant: Hashable, limit: int, multiple: int, uncounted: int = 0) -> bool:
-        """True if a tenant may take more of a limit and its reserve. `uncounted` is in use too, by anyone."""
-        # Both are scaled by `multiple`, so that the reserve is an integer: replicas must agree.
-        held = multiple * self._held.get(tenant, 0)
-        free = multiple * (limit - self.total - uncounted) + limit
-        return is_within_share(held, free, multiple)
 
 
 class EvictionOrder:
