@@ -295,7 +295,7 @@ class BaseKeyspace(ABC):
         store = self.store
         if self.entry.is_admitted:
             return True
-        if not self._is_within_cap(name, size, on_disk=True):
+        if store.accounts.has_caps and not self._is_within_cap(name, size, on_disk=True):
             return False
         if store.stored_bytes < store.stored_max:
             return True
