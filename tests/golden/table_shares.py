@@ -13,7 +13,6 @@ from riverbus.commands import (
     PublishOnce,
     PublishRun,
     QueueHooks,
-    RevokeTokens,
     Tenant,
     TenantsChange,
     WebClientLeft,
@@ -29,5 +28,4 @@ ENTRIES = (
     PublishRun(b"tables:b:news", b"producer of b", 0, (b"first", b"second")),
     DurableOpen(b"default", b"tables", 1, 0, (DurableTarget("channel", b"tables:a:news"),)),  # it lapses at once
     DurableOpen(b"default", b"tables", 2, 0, (DurableTarget("channel", b"tables:a:news"),)),
-    RevokeTokens("tables-b", "bob", 1_700_000_000),
 )

@@ -19,11 +19,11 @@ _ENTRY = encode_fields([b"f", bytes(3000)])
 
 
 def _publishes(prefix: bytes, count: int) -> Transaction:
-    return Transaction((), tuple(Publish(b"%b%d" % (prefix, at), PUBLISH, (b"x" * 200,), "id") for at in range(count)))
+    return Transaction((), tuple(Publish(b"%b%d" % (prefix, at), PUBLISH, [b"x" * 200], "id") for at in range(count)))
 
 
 TENANTS = (
-    SetString(b"prod:capped:earlier", b"it is recounted"),
+    SetString(b"prod:capped:old", b"it is recounted"),
     XAdd(b"prod:capped:log", _ENTRY),
     TenantsChange(
         (
@@ -33,7 +33,7 @@ TENANTS = (
         )
     ),
     RuleChange(b"prod:*", size=5000),  # it omits the count and the age
-    Transaction((), (Publish(b"prod:brief:news", PUBLISH, (b"1", b"2"), "id"),)),
+    Transaction((), (Publish(b"prod:brief:news", PUBLISH, [b"1", b"2"], "id"),)),
     _publishes(b"prod:capped:", 20),  # its history is trimmed
     *[XAdd(b"streams:capped:log", _ENTRY)] * 3,  # the last is refused
     SetString(b"prod:capped:large", bytes(12_000)),  # refused

@@ -8,6 +8,7 @@ a node that was killed. Exchange two codes or two fields, and this fails.
 from __future__ import annotations
 
 import shutil
+from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple, get_args
 
@@ -27,7 +28,7 @@ from riverbus.core.state.replies import OUT_OF_MEMORY
 from riverbus.core.state.restore import Restore
 from riverbus.core.state.snapshot.archive_records import ARCHIVE, PINNED, Totals
 from riverbus.core.state.snapshot.records import CLUSTER
-from riverbus.core.state.snapshot.writer import FRAME, RECORD, RECORD_END
+from riverbus.core.state.snapshot.writer import FRAME, MAGIC, RECORD, RECORD_END, RECORD_HEAD
 from riverbus.messages import ID_MAX, ID_MIN
 from riverbus.runtime.config.added_apps import read_app
 from riverbus.wire.peers.frame_types import Frame, OtherVersion
@@ -174,12 +175,12 @@ def test_a_stored_backup_has_the_state_of_its_log_before_and_after_a_restore(bac
     assert [slices for _, slices in found] == [state_of(machine) for machine in (replayed, left)]
 
 
-def test_the_last_release_reads_a_snapshots_level_before_any_record_that_it_lacks(tmp_path: Path) -> None:
+def test_the_last_release_reads_a_snapshots_level_or_magic_before_any_record_that_it_lacks(tmp_path: Path) -> None:
     released = Path(__file__).with_name(f"level-{LEVEL - 1}") / "snapshot.txt"
-    known = {kind for kind, _ in records_in(map(bytes.fromhex, released.read_text().split()))}
-    machine = snapshot_of(SETS[-1], volume_of(SETS[-1], tmp_path))
-    written = [kind for kind, _ in records_in(slices_of(machine))]
-    assert set(written[: written.index(CLUSTER)]) <= known
+    known = dict(records_in(map(bytes.fromhex, released.read_text().split())))
+    written = dict(records_in(slices_of(snapshot_of(SETS[-1], volume_of(SETS[-1], tmp_path)))))
+    has_new_magic = written[RECORD_HEAD][: len(MAGIC)] != known[RECORD_HEAD][: len(MAGIC)]
+    assert has_new_magic or set(takewhile(CLUSTER.__ne__, written)) <= known.keys()
 
 
 def test_stored_collections_and_streams_apart_hold_what_was_written() -> None:

@@ -150,8 +150,8 @@ def test_a_route_takes_no_result_of_another_process():
 def test_a_route_takes_no_result_of_another_process_when_an_early_entry_commits():
     cluster = Cluster()
     shard, host = cluster.shard, cluster.follower.engine.host
-    shard.route = Mock()
-    own, other = SimpleNamespace(origin=shard.origin), SimpleNamespace(origin=shard.origin + 1)
+    shard.route, host._usage = Mock(), Mock()
+    own, other = (SimpleNamespace(origin=shard.origin + more, appended=None) for more in (0, 1))
     applied = SimpleNamespace(results=[other, own], size_bytes=0, has_new_rules=False)
     host.on_committed(shard.replica, shard.replica.applied_index, applied)
     shard.route.on_applied.assert_called_once_with(own)

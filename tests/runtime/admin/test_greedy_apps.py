@@ -53,6 +53,10 @@ async def test_an_apps_idempotency_keys_refuse_only_that_app(tmp_path):
         assert (number, answer.status_code) == (1310, 507)
         assert f"app {GREEDY['id']} has used up its share of the idempotency keys" in answer.text
         assert (await to_100_channels(site, QUIET, 0, idempotency_key="own")).status_code == 200
+        stored = {app["id"]: app["stored_bytes"]["memory"] for app in (await site.get())["apps"]}
+        assert stored[GREEDY["id"]] > 100 * 131_000 > stored[QUIET["id"]]
+        await until(lambda: "idempotency keys" in site.node.engine.warnings(), "the node warns")
+        assert f"app {GREEDY['id']} stores the most" in site.node.engine.warnings()["idempotency keys"]
 
 
 async def test_a_stopped_consumer_refuses_only_its_app(tmp_path):

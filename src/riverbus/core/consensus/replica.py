@@ -295,8 +295,7 @@ class Replica:
         """
         self._host.replicas.groups.touch(self.shard)
         submitted, self.submitted = self.submitted[:count], self.submitted[count:]
-        if not submitted:
-            self._wants_clock_entry = False
+        self._wants_clock_entry = False  # any entry has a timestamp
         while len(submitted) > 1 and not is_one_entry:
             fitting = count_for_entry(submitted)
             if fitting == len(submitted):

@@ -118,10 +118,13 @@ class HookQueue:
             changes += [(self._client_hooks, *run) for run in _runs_by_app(client_hooks, owner_of)]
         return changes
 
+    def memory_of(self, app_id: str) -> int:
+        return self._by_app.held_by(app_id)
+
     def hand_over(self, handover: Handover) -> Task[None]:
         """Charges the hooks to their new owners."""
         step = limits.TABLE_ROWS_PER_STEP
-        for start in range(0, len(self.waiting), step) if handover.concerns(self._by_app.held_by) else ():
+        for start in range(0, len(self.waiting), step) if handover.concerns(self.memory_of) else ():
             for row in self.waiting.between(start, start + step):
                 if handover.moves(row[1].channel):
                     for order, app, run, size in self._index_changes([row], handover.before.of):

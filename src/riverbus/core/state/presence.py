@@ -122,10 +122,13 @@ class PresenceState:
         self.memory += size
         self._shares.add(self._owners.of(channel), size)
 
+    def memory_of(self, app_id: str) -> int:
+        return self._shares.held_by(app_id)
+
     def hand_over(self, handover: Handover) -> Task[None]:
         """Charges the channels to their new owners."""
         channels, step = self.rooms.by_channel, limits.TABLE_ROWS_PER_STEP
-        for start in range(0, len(channels), step) if handover.concerns(self._shares.held_by) else ():
+        for start in range(0, len(channels), step) if handover.concerns(self.memory_of) else ():
             for channel in filter(handover.moves, channels.names(start, start + step)):
                 for size in self._sizes_in(channel):
                     self._shares.add(handover.before.of(channel), -size)

@@ -157,8 +157,8 @@ class Restore:
             record, RECORD.size
         )
         self._has_keys = magic != writer.MAGIC_WITHOUT_KEYS
-        if magic not in (writer.MAGIC, writer.MAGIC_WITH_ACCOUNTS, writer.MAGIC_WITHOUT_KEYS):
-            raise DamagedSnapshot(f"snapshot of format {magic!r}; this node knows {writer.MAGIC!r}")
+        if magic not in (writer.MAGIC, writer.MAGIC_WITH_TENANTS, writer.MAGIC_WITHOUT_KEYS):
+            raise DamagedSnapshot(f"snapshot of format {magic!r}; this node knows up to {writer.MAGIC_WITH_TENANTS!r}")
         store = self._store
         rules_at = RECORD.size + writer.HEAD.size
         store.change_rules(rules_from_bytes(record[rules_at : rules_at + size]), time_ms)

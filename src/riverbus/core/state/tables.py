@@ -203,6 +203,11 @@ class ShardTables(PublishTables):
             self.store.table_bytes -= freed
             self.store.charge(-freed)
 
+    def memory_of(self, app_id: str) -> int:
+        """Returns the memory of an app's idempotency keys, presence members, webhook events and resume positions."""
+        others = self.presence.memory_of(app_id) + self.hooks.memory_of(app_id) + self.web_clients.memory_of(app_id)
+        return PUBLISH_KEY_COST * self.kept_keys.held.get(app_id, 0) + others
+
     def on_tenants(self) -> Task[None]:
         """Charges the rows of the tables to their new owners, after the shard's tenants have changed.
 

@@ -207,10 +207,13 @@ class WebOffsets:
             number = self.away[web_client]
             self._away_by_app.remove(app, range(number, number + 1), size)
 
+    def memory_of(self, app_id: str) -> int:
+        return self._shares.held_by(app_id)
+
     def hand_over(self, handover: Handover) -> Task[None]:
         """Charges the offsets to their new owners."""
         order, step = self.offsets.order, limits.TABLE_ROWS_PER_STEP
-        for start in range(0, len(order), step) if handover.concerns(self._shares.held_by) else ():
+        for start in range(0, len(order), step) if handover.concerns(self.memory_of) else ():
             for web_client in filter(handover.moves, order.between(start, start + step)):
                 offset = self.offsets[web_client]
                 self._discharge(handover.before.of(web_client), web_client, offset)

@@ -304,7 +304,7 @@ class Retention:
             )
         if now - self._keys_refused_at < RECENT_S:
             found["idempotency keys"] = (
-                "idempotency keys have used up their memory: publishes with new keys are refused; "
-                f"{cure}, or shorten the rules' window"
+                "idempotency keys have used up their memory: publishes with new keys are refused"
+                f"{largest()['memory']}; {cure}, or shorten the rules' window"
             )
         return found

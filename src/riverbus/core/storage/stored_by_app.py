@@ -16,6 +16,9 @@ def stored_by_app(shards: Sequence[Shard]) -> dict[str, Counter[str]]:
         for app_id, usage in shard.store.accounts.usage().items():
             memory[app_id] += usage.memory
             disk[app_id] += usage.disk
+        tables = shard.replica.machine.keyspace.tables
+        for app_id in tables.owners.tenants.by_id:
+            memory[app_id] += tables.memory_of(app_id)
     return {Lack.MEMORY.value: +memory, Lack.DISK.value: +disk}
 
 

@@ -13,7 +13,8 @@ at a time, so neither starting a snapshot nor writing a slice takes longer with 
 channels.
 
 Place any new record type after the keyspace's CLUSTER record, which contains the format version. An older release then
-rejects the snapshot for its format version, instead of mistaking the unknown record for corruption.
+rejects the snapshot for its format version, instead of mistaking the unknown record for corruption. A change to
+anything before CLUSTER needs a new magic number instead.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ import msgspec
 from xxhash import xxh3_64_intdigest, xxh3_128
 
 from riverbus._native import Archive, Channel, Job
+from riverbus.core.model.levels import TENANTS
 from riverbus.core.model.rules import rules_to_bytes
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.tombstones import unpack
@@ -48,7 +50,7 @@ from riverbus.core.state.snapshot.records import (
 from riverbus.messages import ID_MIN
 
 MAGIC = b"RBUS\x02\x00\x00\x00"  # with the version of the format
-MAGIC_WITH_ACCOUNTS = b"RBUS\x03\x00\x00\x00"  # ACCOUNTS precedes CLUSTER, so this tells an older release instead
+MAGIC_WITH_TENANTS = b"RBUS\x03\x00\x00\x00"  # from level TENANTS on, older releases can't read as far as CLUSTER
 MAGIC_WITHOUT_KEYS = b"RBUS\x01\x00\x00\x00"  # version 1 had no keyspace: still read
 FRAME = Struct("<IQ")
 RECORD = Struct("<BI")
@@ -130,7 +132,7 @@ class SnapshotWriter:
         fields = (applied_index, time_ms, running_hash, *store.floor, *counters, store.dropped, len(rules))
         next_rules = rules_to_bytes(store.next_rules) if store.next_rules is not None else b""
         self._accounts = store.accounts.frozen()
-        self._head = HEAD.pack(MAGIC if self._accounts is None else MAGIC_WITH_ACCOUNTS, *fields) + rules + next_rules
+        self._head = HEAD.pack(MAGIC_WITH_TENANTS if store.level >= TENANTS else MAGIC, *fields) + rules + next_rules
         self._tombstone_count = len(store.tombstones)
         self._tombstones = store.tombstones.frozen()
         self._share = store.share
