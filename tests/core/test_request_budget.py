@@ -152,6 +152,7 @@ def test_a_script_that_is_killed_or_loses_its_client_leaves_the_permit_to_the_ne
 def test_a_full_queue_drains_while_the_leader_moves_the_limits_of_shards(shards, filler):
     home = Home(Rules(shard_bytes_max=MIB // shards), shards)
     home.registry.interpreter = LuaInterpreter(home.registry.queue, CODEC, 0)
+    home.engine.pusher.configure([])  # with an app, each shard would keep an equal share for the Redis clients
     home.advance(0.5)
     client = home.connect()
     client.do(["RPUSH", "{a}jobs", *range(6)])

@@ -8,7 +8,7 @@ use pyo3::types::PyTuple;
 use crate::history::rows::{PARTITIONS, catalog_partition};
 use crate::owners::Owners;
 
-#[pyclass(frozen, get_all, skip_from_py_object, module = "riverbus._native")]
+#[pyclass(frozen, get_all, module = "riverbus._native")]
 #[derive(Clone, Copy, Default)]
 pub struct Account {
     number: usize,

@@ -18,7 +18,7 @@ import typer
 from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, with_cluster
 from riverbus.cli.options import Json, required, secret_from_environment, secret_in
-from riverbus.core.model.app_usage import OUTSIDE_LABEL
+from riverbus.messages import OUTSIDE_LABEL
 from riverbus.messages.credentials import trim_secret
 from riverbus.quoting import echoed
 from riverbus.runtime.admin.answers import AppAnswer, AppChange, AppRemoval, AppsAnswer, TenantUsage

@@ -15,13 +15,13 @@ from collections.abc import Iterable, Iterator, Mapping
 from riverbus.console import backups, detectors, headroom, outboxes, webhooks
 from riverbus.console.detectors import Alert, Fields, Trouble, Warned
 from riverbus.console.facts import Facts
-from riverbus.core.model.app_usage import OUTSIDE_LABEL
 from riverbus.core.model.budgets import BUDGETS, LOOP_MINUTES, LOOP_REMEDIES, LOOP_WARNS_ABOVE, OF_CLUSTER, OR_DELETE
 from riverbus.core.model.counters import CLIENTS_MEMORY, REPLIES_UNREAD, TOO_MANY_CURSORS, WINDOW_PASSED
 from riverbus.core.pusher.provider_keys import FAILING_JWKS
 from riverbus.core.pusher.served_apps import UNSERVED_APPS
 from riverbus.core.sessions.relay_problems import RELAY_OF
 from riverbus.core.storage.retention import APP_STORAGE
+from riverbus.messages import OUTSIDE_LABEL
 
 
 def _other_warnings(facts: Facts) -> Iterator[Fields]:

@@ -158,6 +158,7 @@ class RateLimited(Overloaded):
     """The app has exceeded its `events_per_second`. A web application should respond with status 429."""
 
 
+OUTSIDE_LABEL = "(outside)"  # how operators see the tenant that has everything outside the apps. It is no valid app ID
 OF_APP = "OOM app "  # begins each refusal for an app's `storage` or share
 
 

@@ -52,7 +52,7 @@ def test_a_transaction_gets_through_in_a_few_tries(nodes, watchers):
 
 def test_without_turns_this_load_starves_it(monkeypatch):
     monkeypatch.setattr(WatchTurns, "is_needed", lambda *_: False)
-    assert tries_under_writes(1, [LEADER], times=1) == [TRIES_MAX]
+    assert tries_under_writes(1, [LEADER]).count(TRIES_MAX) >= 2
 
 
 @pytest.fixture

@@ -109,7 +109,7 @@ async def test_a_floods_backlog_waits_outside_the_log_and_all_of_it_is_published
         await advance(0.1)
         node.resume()
         assert [await status_of(link) for link in links] == [200] * 10
-        await until(lambda: front.server.pusher.traffic["loud"].published_events == 10, "all are published")
+        await until(lambda: front.server.pusher.status()["loud"]["published_events"] == 10, "all are published")
         assert front.server.requests._written.total == 0
 
 

@@ -24,7 +24,6 @@ from riverbus.messages.refusals import Reason
 # The keys of a tenant's figures. A key with a dot continues with a reason, or with `memory` or `disk`.
 PUBLISHED, DELIVERIES, REFUSALS, STORED = "published_events", "deliveries", "refusals.", "stored_bytes."
 OTHER_REASONS = "other"
-OUTSIDE_LABEL = "(outside)"  # how operators see OUTSIDE. No app can have this ID
 
 
 def parts_of(figures: Mapping[str, int], prefix: str) -> dict[str, int]:

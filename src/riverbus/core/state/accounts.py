@@ -20,7 +20,7 @@ from riverbus.core.model.tenants import NO_APPS, OUTSIDE, Tenants
 from riverbus.messages import MessageId
 
 
-class Stored(NamedTuple):
+class StoredBytes(NamedTuple):
     """The bytes that a tenant stores."""
 
     memory: int = 0
@@ -87,9 +87,9 @@ class Accounts(Ledger):
                 return tenants.ids[account.number]
         return OUTSIDE
 
-    def usage(self) -> dict[str, Stored]:
+    def usage(self) -> dict[str, StoredBytes]:
         """Returns what each tenant stores, by the app's ID. Tenants that store nothing are left out."""
-        return {self.app_of(it): Stored(it.memory, it.disk) for it in self.accounts() if it.memory or it.disk}
+        return {self.app_of(it): StoredBytes(it.memory, it.disk) for it in self.accounts() if it.memory or it.disk}
 
     def to_trim(self, limit: int) -> Account | None:
         """Returns the tenant whose history is trimmed next while memory is short, or None if all are protected."""

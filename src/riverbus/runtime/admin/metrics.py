@@ -22,10 +22,11 @@ from prometheus_client.core import (
 )
 from prometheus_client.registry import Collector
 
-from riverbus.core.model.app_usage import OUTSIDE_LABEL, REFUSALS, STORED, parts_of
+from riverbus.core.model.app_usage import REFUSALS, STORED, parts_of
 from riverbus.core.model.counters import Counters, Latency, Totals
 from riverbus.core.model.membership import name_of
 from riverbus.core.model.status import BasicStatus, GatewaysStatus, Status
+from riverbus.messages import OUTSIDE_LABEL
 from riverbus.runtime.turn import Histogram
 
 FAMILIES_PER_STEP = 64

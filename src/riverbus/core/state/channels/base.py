@@ -16,7 +16,7 @@ from riverbus.core.model.levels import APART_BY_DEFAULT
 from riverbus.core.model.rules import APART, DISK, MEMORY, UNLIMITED
 from riverbus.core.model.shortages import Lack, Shortage
 from riverbus.core.model.slots import PARTITIONS
-from riverbus.core.state.accounts import Accounts, Stored
+from riverbus.core.state.accounts import Accounts, StoredBytes
 from riverbus.core.state.channels.windows import RestoreGaps, Window
 from riverbus.messages import ErrorReply, MessageId
 
@@ -223,7 +223,7 @@ class BaseStore(ChannelStore, ABC):
 
     @property
     @abstractmethod
-    def growth(self) -> Stored:
+    def growth(self) -> StoredBytes:
         """What has been written here, but is not in `accounts`."""
 
     @property

@@ -40,7 +40,7 @@ from riverbus.core.model.rule_index import RuleIndex
 from riverbus.core.model.rules import APART, MEMORY, UNLIMITED, Rules
 from riverbus.core.model.shortages import Shortage
 from riverbus.core.model.slots import PARTITIONS
-from riverbus.core.state.accounts import Accounts, Stored
+from riverbus.core.state.accounts import Accounts, StoredBytes
 from riverbus.core.state.channels.base import BaseStore
 from riverbus.core.state.channels.catalog import Catalog
 from riverbus.core.state.channels.channel import check_invariants, last_id_without_key
@@ -58,7 +58,7 @@ MIGRATE_STEPS = 256
 CHUNKS_PER_STEP = 64  # the sweep drops at most this many chunks of one channel at a time
 CHUNKS_PER_ENTRY = 1024  # a sweep or migration stops after this many chunks, and the next entry continues
 FREED_PER_ENTRY = 256  # the minimum number of dropped chunks that one entry returns to the allocator
-_NO_GROWTH = Stored()
+_NO_GROWTH = StoredBytes()
 
 
 class Snapshot(Protocol):
@@ -349,7 +349,7 @@ class Store(BaseStore):
         return reserve_of(self.rules.shard_bytes_max, self.level)
 
     @property
-    def growth(self) -> Stored:
+    def growth(self) -> StoredBytes:
         return _NO_GROWTH
 
     @property

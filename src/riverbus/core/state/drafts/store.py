@@ -5,7 +5,7 @@ from __future__ import annotations
 from riverbus._native import Archive, Channel
 from riverbus.commands import APART_PREFIX
 from riverbus.core.model.rules import UNLIMITED
-from riverbus.core.state.accounts import NO_ACCOUNTS, Stored
+from riverbus.core.state.accounts import NO_ACCOUNTS, StoredBytes
 from riverbus.core.state.channels.base import BaseStore
 from riverbus.core.state.channels.channel import last_id_without_key
 from riverbus.core.state.channels.store import Store
@@ -43,9 +43,9 @@ class DraftStore(BaseStore):
         self.ledger.has_caps = real.accounts.has_caps
 
     @property
-    def growth(self) -> Stored:
+    def growth(self) -> StoredBytes:
         """The growth since `take_limits`. All of it counts for each tenant, because a draft keeps no accounts."""
-        return Stored(self.explicit_bytes - self._real.explicit_bytes, self.stored_bytes - self._real.stored_bytes)
+        return StoredBytes(self.explicit_bytes - self._real.explicit_bytes, self.stored_bytes - self._real.stored_bytes)
 
     @property
     def memory_budget(self) -> int:
