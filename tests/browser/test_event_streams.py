@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from riverbus import limits
 from riverbus.messages.pusher import Failure
 from riverbus.messages.refusals import Cause
 from tests.browser.chromium import CHROMIUM, chromium
 from tests.kit.waiting import until
 from tests.runtime.pusher.edges import serving
+from tests.runtime.pusher.test_overload import overload
 from tests.runtime.streams.streaming import APP, URL, streaming, token
 
 pytestmark = pytest.mark.needs(CHROMIUM)
@@ -70,8 +70,8 @@ async def test_event_sources_come_back_to_a_node_that_was_overloaded(tmp_path, m
     ):
         pusher = front.server.pusher
         await tab.until("location.pathname === '/up'")
-        with monkeypatch.context() as overload:
-            overload.setattr(limits, "WEB_NEWCOMERS_MAX", 0)
+        with monkeypatch.context() as patch:
+            overload(front, patch, wait_s=0.0)
             await tab.run(f"""
                 window.sources = {urls}.map((url) => new EventSource(url))
                 Promise.all(sources.map((source) => new Promise((resolve) => source.onerror = () => resolve(0))))

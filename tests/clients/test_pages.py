@@ -28,6 +28,7 @@ from tests.kit.js import install_scripts
 from tests.kit.plugin import first_of, variation
 from tests.kit.waiting import pace
 from tests.runtime.pusher.edges import serving
+from tests.runtime.pusher.test_overload import overload
 
 HERE = Path(__file__).parent
 INSTALLED = HERE.parents[1] / ".venv-clients/node"
@@ -129,8 +130,8 @@ async def test_pusher_js_comes_back_to_a_node_that_was_full_and_from_one_that_st
 @pytest.mark.uvloop
 async def test_pusher_js_backs_off_from_an_overloaded_node_and_comes_back(monkeypatch) -> None:
     async with serving() as front:
-        with monkeypatch.context() as overload:
-            overload.setattr(limits, "WEB_NEWCOMERS_MAX", 0)
+        with monkeypatch.context() as patch:
+            overload(front, patch, wait_s=0.0)
             process = await asyncio.create_subprocess_exec(
                 *("node", str(INSTALLED / "pusher_overload.mjs")),
                 env={**os.environ, "CLIENT_URLS": "", "EDGE_URLS": f"http://{front.address}"},
